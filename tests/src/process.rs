@@ -48,7 +48,7 @@ impl ProcessOutput {
 }
 
 impl SheafRunner {
-    /// Creates a runner with a fresh directory. `program` is usually `env!("CARGO_BIN_EXE_sheaf-under-test")`.
+    /// Creates a runner with a fresh directory.
     pub fn new(program: &str) -> Self {
         Self { program: PathBuf::from(program), folder: tempfile::tempdir().unwrap() }
     }

@@ -19,7 +19,7 @@ publish: {model: bad}
 ";
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("job/data"), 5, 2000);
     sheaf
 }

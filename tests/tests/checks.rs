@@ -44,7 +44,7 @@ fn write_tables(sheaf: &SheafRunner) {
 #[test]
 #[ignore = "full tier"]
 fn look_ahead_check_names_the_leaking_features() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_tables(&sheaf);
     sheaf.write("right.yaml", &JOB.replace("OPENED", OPENED));
     let result = sheaf.run_job("right.yaml", "right", &["--workers", "2"]).json();
@@ -79,7 +79,7 @@ fn examples_without_a_leak_raise_no_alarm() {
     let demand = ("demand", "4", include_str!("../../examples/demand/job.yaml"), "\ntrain: {algorithm: linear_regression}");
     for seed in (0..seeds).map(|seed| seed.to_string()) {
         for (name, rows, job, more) in [churn, demand] {
-            let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+            let sheaf = SheafRunner::new(crate::program());
             sheaf.run(&["data", "generate", name, "--rows", rows, "--seed", &seed, "--out", "data", "--quiet"]).succeeded();
             // Cut the job off after its checks, because only a forecast needs a learner.
             sheaf.write("job.yaml", &format!("{}{more}\n", job.split_once("\nsplit:").unwrap().0));
@@ -92,7 +92,7 @@ fn examples_without_a_leak_raise_no_alarm() {
 
 #[test]
 fn sql_checks_without_result_rows_pass() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let rows: String = (0..20).map(|i| format!("{},{i}\n", i % 5)).collect();
     sheaf.write("a.csv", &format!("k,v\n{rows}"));
     let checks = "checks:
@@ -108,7 +108,7 @@ fn sql_checks_without_result_rows_pass() {
 
 #[test]
 fn foreign_key_and_freshness_checks_report_violations() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.write("customers.csv", "id,name\na,A\nb,B\n");
     sheaf.write("orders.csv", "id,customer,at\n1,a,2020-01-01\n2,b,2020-01-02\n3,z,2020-01-03\n4,,2020-01-04\n");
     let checks = "checks:

@@ -16,7 +16,7 @@ use sheaf_tests::process::wait_for;
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
 fn program() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
+    Path::new(crate::program())
 }
 
 fn job(city: &str, iterations: u32) -> String {
@@ -239,7 +239,7 @@ fn a_damaged_checkpoint_is_noticed_and_none_is_left_behind() {
 
 #[test]
 fn worker_that_cannot_join_exits_with_the_documented_code() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let worker = |more: &[&str]| {
         let mut command = sheaf.command(&["worker", "--join", "127.0.0.1:1"]);
         command.args(more).env("SHEAF_SECRET", "00".repeat(32)).env("SHEAF_CONFIG_DIR", sheaf.folder());
@@ -255,7 +255,7 @@ fn worker_that_cannot_join_exits_with_the_documented_code() {
 
 #[test]
 fn worker_without_a_coordinator_exits_on_sigterm() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let mut command = sheaf.command(&["worker", "--join", "127.0.0.1:1"]);
     let log = sheaf.folder().join("log");
     command.env("SHEAF_SECRET", "00".repeat(32)).env("SHEAF_CONFIG_DIR", sheaf.folder()).env("SHEAF_LOG", "info");

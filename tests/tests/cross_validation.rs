@@ -38,7 +38,7 @@ publish: {{model: {name}}}
 }
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 11, ROWS);
     sheaf
 }
@@ -129,7 +129,7 @@ fn comparable_parts(shown: &Value) -> [Value; 4] {
 #[test]
 #[ignore = "full tier"]
 fn folds_resume_after_worker_and_coordinator_crashes() {
-    let program = Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let program = Path::new(crate::program());
     let mut cluster =
         TestCluster::start(program, ClusterOptions::workers(2).with_coordinator_arguments(&["--checkpoint-every", "1ms"]));
     write_parts(&cluster.folder().join("data"), 11, ROWS);

@@ -30,7 +30,7 @@ fn file_name(path: &Path) -> String {
 
 /// Runs a demo on one and on three workers, checks that the results are identical, and returns the first.
 fn same_on_one_and_three(name: &str, rows: &str) -> Value {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let shapes = ClusterShape::contrasting_pair();
     let one = demo(&sheaf, name, rows, &shapes[0]);
     let predictions = read_predictions(&sheaf, name);
@@ -75,7 +75,7 @@ fn movie_ratings_runs_from_ratings_to_recommendations() {
 #[test]
 #[ignore = "full tier"]
 fn click_logs_learn_from_hashed_categories() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let [one, three] = ClusterShape::contrasting_pair().each_ref().map(|shape| demo(&sheaf, "click-logs", "20000", shape));
     assert_eq!(one["model"]["sha256"], three["model"]["sha256"]);
     let auc = one["metrics"]["test"]["auc"].as_f64().unwrap();
@@ -98,7 +98,7 @@ fn vehicle_sensors_runs_from_windows_to_predictions() {
 /// Checks that a demo passes the look-ahead check and gives the same model on two cluster shapes, and that its leaking
 /// variant fails on `feature` only.
 fn check_leak_detection(name: &str, rows: &str, feature: &str) {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let result = demo(&sheaf, name, rows, &ClusterShape::contrasting_pair()[1]);
     let is_look_ahead = |check: &&Value| check["name"] == "no_look_ahead";
     let check = result["checks"].as_array().unwrap().iter().find(is_look_ahead).unwrap();
@@ -126,7 +126,7 @@ fn demand_demo_runs_and_detects_a_leak() {
 
 /// Copies an example and its data to a new test directory.
 fn example(name: &str) -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").join(name);
     std::fs::create_dir(sheaf.folder().join("data")).unwrap();
     std::fs::copy(example.join("job.yaml"), sheaf.folder().join("job.yaml")).unwrap();
@@ -148,7 +148,7 @@ fn small_examples_are_reproducible_across_cluster_shapes() {
 #[test]
 #[ignore = "full tier"]
 fn fraud_trees_are_reproducible_across_cluster_shapes() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.run(&["data", "generate", "card-fraud", "--rows", "60000", "--seed", "7", "--out", "data/transactions"]).succeeded();
     sheaf.write("trees.yaml", include_str!("../../examples/card-fraud/trees.yaml"));
     let models = ClusterShape::contrasting_pair().map(|shape| shape.run_job(&sheaf, "trees.yaml", "store", &[]).sha256());
@@ -241,7 +241,7 @@ fn check_digit_predictions(sheaf: &SheafRunner) {
 
 #[test]
 fn an_embedded_cluster_ignores_the_certificate_for_a_remote_cluster() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let mut command = sheaf.command(&["demo", "card-fraud", "--rows", "6000", "--workers", "1", "-o", "json", "--quiet"]);
     command.envs([("SHEAF_TLS_CA", "ca.pem"), ("SHEAF_TLS_CERT", "client.pem"), ("SHEAF_TLS_KEY", "client.key")]);
     assert_eq!(sheaf_tests::process::run_to_completion(command).succeeded().json()["model"]["version"], 1);

@@ -8,7 +8,7 @@ use sheaf_tests::SheafRunner;
 
 /// Writes a table of orders with some duplicate rows, and a column (`refund`) that leaks the target.
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let mut rows = String::from("id,day,amount,city,refund,returned,note\n");
     for i in 0..600_u32 {
         let row = if i < 590 { i } else { i - 10 };
@@ -189,7 +189,7 @@ fn a_report_is_one_page_with_a_chart_for_everything() {
 
 /// Runs a job over a table with five orders per customer, and returns its warnings and its report.
 fn run_customer_job(sections: &str) -> (Vec<String>, String) {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let mut rows = String::from("id,customer_id,amount,refund,returned\n");
     for row in 0..1000_u32 {
         let returned = row * 7 % 10 < 3;

@@ -16,7 +16,7 @@ type FaultScenario = fn(&ScenarioConfig) -> ScenarioMeasurements;
 
 fn run_short(row: FaultScenario) {
     let began = Instant::now();
-    let measurements = row(&ScenarioConfig::short(env!("CARGO_BIN_EXE_sheaf-under-test")));
+    let measurements = row(&ScenarioConfig::short(crate::program()));
     measurements.iter().for_each(|measurement| println!("{measurement}"));
     println!("{}: {:.1} s", std::thread::current().name().unwrap_or_default(), began.elapsed().as_secs_f64());
 }

@@ -95,13 +95,13 @@ fn train_on_shapes(sheaf: &SheafRunner, shapes: &[ClusterShape]) -> String {
 #[test]
 #[ignore = "full tier"]
 fn one_model_on_one_and_three_workers() {
-    train_on_shapes(&SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test")), &ClusterShape::contrasting_pair());
+    train_on_shapes(&SheafRunner::new(crate::program()), &ClusterShape::contrasting_pair());
 }
 
 #[test]
 #[ignore = "full tier"]
 fn one_model_for_any_shape_of_the_cluster_and_through_a_kill_and_a_join() {
-    let program = env!("CARGO_BIN_EXE_sheaf-under-test");
+    let program = crate::program();
     let sheaf = SheafRunner::new(program);
     let model = train_on_shapes(&sheaf, &ClusterShape::all());
 

@@ -23,8 +23,6 @@ use sheaf_tests::{
     ClusterOptions, FollowedJob, GroupNetwork, MockS3Server, S3Behavior, TestCluster, WorkerLaunchOptions, write_parts,
 };
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
-
 /// The text with which a member is rejected for having another store.
 const STORE_MISMATCH: &str = "do not see the same store";
 
@@ -38,15 +36,15 @@ fn group_options(network: GroupNetwork) -> ClusterOptions {
 /// job's result without faults.
 fn start_training_group() -> (TestCluster, Value) {
     let workload = TrainingWorkload { iterations: 20, ..TrainingWorkload::materialized() };
-    let baseline = workload.baseline(&ScenarioConfig::short(PROGRAM));
-    let cluster = TestCluster::start(Path::new(PROGRAM), group_options(GroupNetwork::Loopback));
+    let baseline = workload.baseline(&ScenarioConfig::short(crate::program()));
+    let cluster = TestCluster::start(Path::new(crate::program()), group_options(GroupNetwork::Loopback));
     workload.write(cluster.folder());
     (cluster, baseline)
 }
 
 /// Creates a group for small jobs, and starts none of its members.
 fn prepare_small_group(options: ClusterOptions) -> TestCluster {
-    let cluster = TestCluster::prepare(Path::new(PROGRAM), options);
+    let cluster = TestCluster::prepare(Path::new(crate::program()), options);
     write_parts(&cluster.folder().join("data"), 5, 300);
     cluster.write(SMALL_JOB.0, SMALL_JOB.1);
     cluster
@@ -149,9 +147,9 @@ fn a_new_leader_resumes_training_and_fires_each_trigger_once() {
 #[ignore = "full tier"]
 fn a_group_of_five_survives_the_loss_of_two_leaders() {
     let workload = TrainingWorkload::materialized();
-    let baseline = workload.baseline(&ScenarioConfig::short(PROGRAM));
+    let baseline = workload.baseline(&ScenarioConfig::short(crate::program()));
     let options = group_options(GroupNetwork::Loopback).with_group(5, GroupNetwork::Loopback);
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), options);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), options);
     workload.write(cluster.folder());
     cluster.start_worker(1);
     let job = cluster.submit("job.yaml", &[]);
@@ -298,7 +296,7 @@ fn a_running_job_survives_restoring_a_backup_and_a_copy_of_the_store() {
 
 #[test]
 fn an_incompatible_worker_is_told_what_to_upgrade() {
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(0));
+    let mut cluster = TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(0));
     cluster.allow_warnings(&[DiagnosticCode::WorkerRejected]);
     let credentials = ClusterCredentials::Secret(cluster.derive_secret(PeerRole::Worker));
     let target = ConnectionTarget { address: cluster.address().to_string(), credentials };

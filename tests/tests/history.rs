@@ -111,7 +111,7 @@ fn expected_features(sessions: &[Session], customer: usize, now: i64) -> BTreeMa
 #[test]
 #[ignore = "full tier"]
 fn features_use_only_earlier_events() {
-    let (sheaf, sessions) = (SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test")), sessions());
+    let (sheaf, sessions) = (SheafRunner::new(crate::program()), sessions());
     write_tables(&sheaf, &sessions);
     let one = sheaf.run(&["run", "job.yaml", "--store", "one", "-o", "json", "--workers", "1"]).succeeded();
     assert!(one.stderr.contains("missing history values: sessions_lag_minutes_"), "{}", one.stderr);
@@ -143,7 +143,7 @@ fn features_use_only_earlier_events() {
 /// A small history query runs as one task. With little memory per task, the same query is distributed and shuffled.
 #[test]
 fn one_task_and_many_give_the_same_model() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let more = sessions().into_iter().flat_map(|s| (0..3).map(move |n| Session(s.0, s.1 + n, s.2.map(|m| m / 7.0), s.3)));
     write_tables(&sheaf, &more.collect::<Vec<_>>());
     sheaf.write("job.yaml", &format!("{}checks: [{{no_look_ahead: 0}}]\n", JOB.replace("predict: {to: scored/}\n", "")));
@@ -167,7 +167,7 @@ fn read_all_files(path: &std::path::Path) -> String {
 
 #[test]
 fn new_rows_get_the_history_that_pandas_gives_them() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_tables(&sheaf, &sessions()[..600]);
     sheaf.write("july.csv", "customer,as_of\na,2026-07-10\nb,2026-07-10\nc,2026-07-10\na,2026-07-15\n");
     let events = [("a", "07-01", 3), ("a", "07-08", 9), ("a", "07-10", 5), ("b", "06-01", 7), ("b", "07-20", 1)];
@@ -202,7 +202,7 @@ fn new_rows_get_the_history_that_pandas_gives_them() {
 
 #[test]
 fn row_with_a_null_time_gets_null_features() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_tables(&sheaf, &sessions());
     sheaf.write("months.csv", "customer,as_of\nc1,\nc1,\nc1,2026-03-01\n");
     sheaf.write("job.yaml", &format!("{}write: {{prepared: prepared/}}\n", JOB.split("columns:").next().unwrap()));
@@ -217,7 +217,7 @@ fn row_with_a_null_time_gets_null_features() {
 
 #[test]
 fn window_frames_that_end_before_the_current_row_run_on_workers() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.write("v.csv", "who,at,n\na,2026-01-02,1\na,2026-01-30,2\na,2026-02-01,4\na,2026-02-10,8\nb,2026-01-01,16\n");
     let statement = "SELECT sum(n) OVER (PARTITION BY who ORDER BY at RANGE BETWEEN INTERVAL '30 days' PRECEDING AND INTERVAL '1 day' PRECEDING) AS days,
         sum(n) OVER (ORDER BY n RANGE BETWEEN 6 PRECEDING AND 2 PRECEDING) AS numbers,

@@ -11,8 +11,6 @@ use serde_json::{Value, json};
 use sheaf_tests::shapes::ClusterShape;
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
-
 const JOB: &str = "version: 1
 name: tuned
 shard_rows: 128
@@ -43,7 +41,7 @@ publish: {model: tuned}
 ";
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 11, 1200);
     sheaf.write("job.yaml", JOB);
     sheaf
@@ -100,7 +98,7 @@ fn pruning_stops_hopeless_trials_and_keeps_the_best() {
 fn a_worker_dies_every_two_seconds_and_the_coordinator_twice() {
     let expected = comparable_parts(sheaf().run_job("job.yaml", "store", &["--workers", "1"]).json());
     let mut cluster = TestCluster::start(
-        Path::new(PROGRAM),
+        Path::new(crate::program()),
         ClusterOptions::workers(2).with_coordinator_arguments(&["--checkpoint-every", "1ms"]),
     );
     write_parts(&cluster.folder().join("data"), 11, 1200);
@@ -163,7 +161,7 @@ fn model_is_reproduced_from_its_record_after_its_data_moves() {
 
 #[test]
 fn reproducing_a_released_model_lists_numeric_changes() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     let released = concat!(env!("CARGO_MANIFEST_DIR"), "/data/released");
     assert!(std::process::Command::new("cp").args(["-r", released]).arg(sheaf.folder()).status().unwrap().success());
     let table = "transactions=released/transactions.parquet";
@@ -203,7 +201,7 @@ evaluate: {{metrics: [{metric}, {{n: count(*)}}], confidence: {{replicates: 40}}
 #[test]
 #[ignore = "full tier"]
 fn the_example_runs_and_its_report_has_every_part() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.write("tuned.yaml", include_str!("../../examples/card-fraud/tuned.yaml"));
     sheaf.run(&["data", "generate", "card-fraud", "--rows", "30000", "--seed", "7", "--out", "data/transactions"]).succeeded();
     let [one, _, three, _] = ClusterShape::all();

@@ -35,7 +35,7 @@ publish: {{model: {name}}}
 }
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 7, 2000);
     write_parts(&sheaf.folder().join("new"), 8, 1500);
     sheaf

@@ -67,7 +67,7 @@ publish: {{model: {name}}}
 }
 
 fn create_sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_jobs(sheaf.folder());
     sheaf
 }
@@ -76,7 +76,7 @@ fn create_sheaf() -> SheafRunner {
 fn assert_recovers(file: &str, steps: [u64; 2]) {
     let undisturbed = create_sheaf().run_job(file, "store", &["--workers", "1"]).sha256();
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
-    let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     // ALS always uses reduce-scatter, which repeats a step if an owner is lost.
     write_jobs(cluster.folder());
     assert_eq!(cluster.train_through_faults(file, steps), undisturbed);

@@ -18,7 +18,7 @@ const LARGE: &str = "SELECT t.id, u.id AS n, md5(CAST(t.id * 100 + u.id AS VARCH
 const JOIN: &str = "SELECT count(*) AS n FROM t JOIN t AS u ON t.id = u.id + 1";
 
 fn start(setup: ClusterOptions) -> TestCluster {
-    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
+    let cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_parts(&cluster.folder().join("data/parts"), 5, 3000);
     cluster
 }

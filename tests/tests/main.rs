@@ -55,3 +55,11 @@ mod vectors;
 mod warm_start;
 mod wheel;
 mod worker_exclusion;
+
+use std::sync::LazyLock;
+
+/// Returns the executable under test: the absolute path in `SHEAF_TEST_PROGRAM`, or else the one that Cargo has just built.
+fn program() -> &'static str {
+    static CONFIGURED: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("SHEAF_TEST_PROGRAM").ok());
+    CONFIGURED.as_deref().unwrap_or(env!("CARGO_BIN_EXE_sheaf-under-test"))
+}

@@ -32,7 +32,7 @@ write: {prepared: $to/prepared/}
 ";
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.write("job.yaml", JOB);
     sheaf
 }

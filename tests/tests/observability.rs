@@ -182,7 +182,7 @@ fn start(processes: &mut Processes<'_>, workers: &[&str]) -> (String, Vec<String
 
 #[test]
 fn metrics_readiness_and_logs_reflect_a_job() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 5, 20_000);
     sheaf.write("job.yaml", &job_text("watched", FEATURES, PARAMETERS));
     let mut processes = Processes { sheaf: &sheaf, running: Vec::new() };
@@ -237,7 +237,7 @@ fn assert_draining(address: &str, why: &str) {
 
 #[test]
 fn draining_processes_are_not_ready() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let mut processes = Processes { sheaf: &sheaf, running: Vec::new() };
     let (address, admins) = start(&mut processes, &["worker-1"]);
 

@@ -21,7 +21,6 @@ use sheaf_tests::process::POLL_INTERVAL;
 use sheaf_tests::write_parts;
 
 const PAGE: &str = include_str!("../../docs/operations/operators-guide.md");
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 const MACHINES: [&str; 8] = ["admin", "c1", "c2", "c3", "c4", "w1", "w2", "laptop"];
 /// The only section that does not continue from the previous one, because it starts from an earlier release's state.
 const EARLIER_RELEASE_SECTION: &str = "Upgrading from numeric version 8 or earlier";
@@ -85,7 +84,7 @@ impl GuideMachine {
     fn start(folder: PathBuf, address: Ipv4Addr) -> Self {
         std::fs::create_dir_all(folder.join("bin")).unwrap();
         // A script stands in for the binary, which is too large to copy many times.
-        std::fs::write(folder.join("sheaf"), format!("#!/bin/sh\nexec '{PROGRAM}' \"$@\"\n")).unwrap();
+        std::fs::write(folder.join("sheaf"), format!("#!/bin/sh\nexec '{crate::program()}' \"$@\"\n")).unwrap();
         let listeners = [(); 2].map(|()| TcpListener::bind((address, 0)).unwrap());
         let [service, admin] = listeners.map(|listener| listener.local_addr().unwrap());
         let mut command = shell_command(&folder, "exec sh -u");

@@ -26,7 +26,7 @@ train: {algorithm: logistic_regression}
 fn start_on_s3(options: ClusterOptions, retry_seconds: Option<u32>) -> (TestCluster, Arc<MockS3Server>) {
     let server = Arc::new(MockS3Server::start(S3Behavior::Healthy));
     let options = ClusterOptions { store_retry_seconds: retry_seconds, ..options.with_s3_store(&server) };
-    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), options);
+    let cluster = TestCluster::start(Path::new(crate::program()), options);
     write_parts(&cluster.folder().join("data"), 5, 300);
     cluster.write("job.yaml", JOB);
     (cluster, server)
@@ -109,7 +109,7 @@ fn a_leader_without_the_store_resigns_and_an_operator_can_move_the_leadership_ba
 #[ignore = "full tier"]
 fn a_leader_that_no_worker_reaches_resigns() {
     let options = ClusterOptions::workers(1).with_group(3, GroupNetwork::SeparateHosts);
-    let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), options);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), options);
     write_parts(&cluster.folder().join("data"), 5, 300);
     cluster.write("job.yaml", &JOB.replace("write: {prepared: 's3://lake/out', mode: append}\n", ""));
     cluster.allow_warnings(&[DiagnosticCode::LeaderResigned]);

@@ -8,8 +8,6 @@ use arrow::datatypes::{DataType, TimeUnit};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use sheaf_tests::{SheafRunner, doc_commands};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
-
 /// Returns sales data as a spreadsheet exports it: with semicolons, decimal commas and missing values.
 fn sales(rows: usize, has_price: bool) -> String {
     let mut text = String::from(if has_price { "id;shop;area;sold;price\n" } else { "id;shop;area;sold\n" });
@@ -26,7 +24,7 @@ fn sales(rows: usize, has_price: bool) -> String {
 fn the_page_on_own_data_ends_in_predictions() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    doc_commands::install_binary(PROGRAM, folder);
+    doc_commands::install_binary(crate::program(), folder);
     std::fs::write(folder.join("sales.csv"), sales(600, true)).unwrap();
     std::fs::write(folder.join("new.csv"), sales(40, false)).unwrap();
     let lines = doc_commands::extract_commands(include_str!("../../docs/guides/own-data.md"), "# Your own data");
@@ -42,7 +40,7 @@ fn the_page_on_own_data_ends_in_predictions() {
 
 #[test]
 fn generated_job_for_several_tables_runs_unchanged() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     let mut orders = String::new();
     let mut customers = String::from("[");
     for n in 0..900 {
@@ -100,7 +98,7 @@ fn generated_jobs_for_ten_kinds_of_tables_run_unchanged() {
         ("parted/shop=a/1.csv", "x,price", |n| format!("{},{n}.5", n % 7), "120 rows, 3 columns"),
     ];
     for (file, header, row, expected) in cases {
-        let sheaf = SheafRunner::new(PROGRAM);
+        let sheaf = SheafRunner::new(crate::program());
         sheaf.write(file, &format!("{header}\n{}\n", (0..120).map(row).collect::<Vec<_>>().join("\n")));
         let proposed = sheaf.run(&["init", file.split('/').next().unwrap()]).succeeded().stdout;
         assert!(proposed.contains(expected), "{expected}\n{proposed}");
@@ -111,7 +109,7 @@ fn generated_jobs_for_ten_kinds_of_tables_run_unchanged() {
 /// The file is a typical German spreadsheet export: a title line, windows-1252, semicolons and decimal commas.
 #[test]
 fn error_hints_suggest_the_options_for_an_unusual_csv_file() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     let rows: String = (0..120).map(|n| format!("Graz;{};{n},5\r\n", n % 7)).collect();
     let bytes = [b"Sales of 2026\r\n\r\nOrt;Gr\xf6\xdfe;price\r\n", rows.as_bytes()].concat();
     std::fs::write(sheaf.folder().join("sales.csv"), bytes).unwrap();
@@ -129,7 +127,7 @@ fn error_hints_suggest_the_options_for_an_unusual_csv_file() {
 
 #[test]
 fn times_from_year_1_to_9999_are_written_as_microseconds() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.write("t.csv", "id,seen\n1,0001-01-05T10:00:00.123456Z\n2,9999-12-31T00:00:00Z\n");
     sheaf.write("job.yaml", "version: 1\nname: times\ntables: {t: t.csv}\nwrite: {prepared: out/}\n");
     sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
@@ -147,7 +145,7 @@ fn times_from_year_1_to_9999_are_written_as_microseconds() {
 #[test]
 fn csv_timestamps_are_written_as_microseconds_unless_precision_would_be_lost() {
     for (digits, unit) in [("123456", TimeUnit::Microsecond), ("123456789", TimeUnit::Nanosecond)] {
-        let sheaf = SheafRunner::new(PROGRAM);
+        let sheaf = SheafRunner::new(crate::program());
         sheaf.write(
             "t.csv",
             &format!("seen,x,y\n1969-01-05T10:00:00.{digits}Z,1,2\n2026-01-01T00:00:00Z,2,5\n2026-01-02T00:00:00Z,3,6\n"),

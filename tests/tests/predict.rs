@@ -25,7 +25,7 @@ publish: {model: scored, alias: candidate}
 ";
 
 fn trained() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 7, 3000);
     write_parts(&sheaf.folder().join("new"), 8, 2000);
     sheaf.write("job.yaml", JOB);

@@ -30,7 +30,7 @@ publish: {{model: {name}}}
 const BOOSTED: &str = "{algorithm: gradient_boosting, objective: binary, trees: 12, max_leaves: 8, min_samples_leaf: 5}";
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 7, 2000);
     write_parts(&sheaf.folder().join("new"), 8, 900);
     sheaf

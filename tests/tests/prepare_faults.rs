@@ -10,7 +10,7 @@ use sheaf_tests::matrix::{ScenarioConfig, ScenarioMeasurements, prepare};
 
 fn run_short(row: fn(&ScenarioConfig) -> ScenarioMeasurements) {
     let began = Instant::now();
-    let measurements = row(&ScenarioConfig::short(env!("CARGO_BIN_EXE_sheaf-under-test")));
+    let measurements = row(&ScenarioConfig::short(crate::program()));
     measurements.iter().for_each(|measurement| println!("{measurement}"));
     println!("{}: {:.1} s", std::thread::current().name().unwrap_or_default(), began.elapsed().as_secs_f64());
 }

@@ -11,7 +11,7 @@ use sheaf_tests::shop::ShopDataset;
 use sheaf_tests::{ClusterShape, SheafRunner};
 
 fn sheaf(shop: ShopDataset) -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     shop.write(&sheaf.folder().join("data"));
     sheaf.write("job.yaml", &shop.job("shop"));
     sheaf
@@ -55,7 +55,7 @@ fn one_hash_for_any_number_of_workers_and_threads_and_any_memory() {
 /// bucket at a time.
 #[test]
 fn query_too_large_for_one_task_falls_back_to_a_shuffle() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.write(
         "t.csv",
         &format!("id,x,label\n{}", (0..10_000).map(|n| format!("{n},{},{}\n", n % 7, n % 3 / 2)).collect::<String>()),

@@ -18,8 +18,6 @@ use serde_json::Value;
 use sheaf_tests::cluster::{DEFAULT_TIMEOUT, POLL_INTERVAL};
 use sheaf_tests::{ClusterOptions, TestCluster, write_parts};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
-
 /// Returns a small job over `data/`, with `more` appended.
 fn job(name: &str, more: &str) -> String {
     format!(
@@ -31,7 +29,7 @@ fn job(name: &str, more: &str) -> String {
 /// Starts a cluster with one worker, rows in `data/`, and a short trigger polling interval.
 fn cluster(more: &[&str]) -> TestCluster {
     let cluster = TestCluster::start(
-        Path::new(PROGRAM),
+        Path::new(crate::program()),
         ClusterOptions::workers(1).with_coordinator_arguments(&[&["--poll-every", "100ms"], more].concat()),
     );
     write_parts(&cluster.folder().join("data"), 5, 3000);

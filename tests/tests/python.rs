@@ -32,7 +32,7 @@ fn create_command(python: &Path, module: &str) -> Command {
     command.args(["-m", module]).env("PYTHONPATH", std::env::join_paths(search_path).unwrap());
     // Use the default bytecode cache, which workers' subprocesses and `python -I` share, so that pandas is compiled once.
     command.env_remove("PYTHONPYCACHEPREFIX").env_remove("PYTHONDONTWRITEBYTECODE");
-    command.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
+    command.env("SHEAF_PROGRAM", crate::program());
     // The tables are tiny, and idle BLAS and OpenMP threads spin on the cores that the other tests need.
     command.env("OPENBLAS_NUM_THREADS", "1").env("OMP_NUM_THREADS", "1");
     command

@@ -10,7 +10,7 @@ use sheaf_tests::queries::stock_datafusion;
 /// Runs every case in one directory of `tests/regressions`, which must hold at least `at_least` cases.
 fn check_cases(topic: &str, at_least: usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions").join(topic);
-    let program = Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let program = Path::new(crate::program());
     let cases = stock_datafusion::list_tables(&folder);
     assert!(cases.len() >= at_least, "cases are missing in {}: {cases:?}", folder.display());
     let mut duckdb = DuckDb::start();

@@ -10,7 +10,7 @@ use sheaf_tests::queries::random::{FIRST_OPERATOR, FIRST_PATTERN, OPERATOR_PATTE
 
 /// Runs `count` queries of one seed from number `first` on, each in one process and on one of the clusters.
 fn compare_with_duckdb(first: u64, count: u64, shapes: &[ClusterShape]) {
-    let program = PathBuf::from(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let program = PathBuf::from(crate::program());
     let options = DifferentialOptions {
         program,
         seed: 1,

@@ -11,7 +11,7 @@ use sheaf_tests::SheafRunner;
 use sheaf_tests::chaos::files::copy_directory;
 
 fn sheaf() -> SheafRunner {
-    SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
+    SheafRunner::new(crate::program())
 }
 
 /// Returns the rows in a directory as CSV, ordered by ID.

@@ -6,8 +6,6 @@ use std::time::{Duration, Instant};
 
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
-
 const JOB: &str = "version: 1
 name: trees
 seed: 3
@@ -25,7 +23,7 @@ fn write_job(folder: &Path) {
 
 /// Returns the hash of the model that one worker trains without faults.
 fn train_undisturbed() -> String {
-    let embedded = SheafRunner::new(PROGRAM);
+    let embedded = SheafRunner::new(crate::program());
     write_job(embedded.folder());
     embedded.run_job("job.yaml", "store", &["--workers", "1"]).sha256()
 }
@@ -40,7 +38,7 @@ fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
         "--reduce-scatter",
         "always",
     ]);
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_job(cluster.folder());
     assert_eq!(cluster.train_through_faults("job.yaml", [8, 40]), undisturbed);
     // Whether a step is repeated depends on the timing of the kill. A row of the fault matrix forces that case.
@@ -61,8 +59,9 @@ features: [{hash: {columns: [city, lot, zone], size: 65536}}]
 train: {algorithm: logistic_regression, tolerance: 0, max_iterations: 13}
 ";
     let arguments = ["--checkpoint-every", "1ms", "--reduce-scatter", "always"];
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(2).with_coordinator_arguments(&arguments));
-    let embedded = SheafRunner::new(PROGRAM);
+    let mut cluster =
+        TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(2).with_coordinator_arguments(&arguments));
+    let embedded = SheafRunner::new(crate::program());
     for folder in [embedded.folder(), cluster.folder()] {
         write_parts(&folder.join("data"), 11, 1_000);
         std::fs::write(folder.join("job.yaml"), job).expect("the directory is writable");
@@ -77,7 +76,7 @@ train: {algorithm: logistic_regression, tolerance: 0, max_iterations: 13}
 fn a_paused_worker_does_not_abort_a_step() {
     let arguments = ["--reduce-scatter", "always", "--worker-timeout", "60s"];
     let setup = ClusterOptions::workers(3).with_slow_workers().without_speculation().with_coordinator_arguments(&arguments);
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_job(cluster.folder());
     let job = cluster.submit("job.yaml", &[]);
     cluster.wait_step(&job, 4);

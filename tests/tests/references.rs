@@ -18,7 +18,7 @@ fn root() -> PathBuf {
 }
 
 fn sheaf() -> SheafRunner {
-    SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
+    SheafRunner::new(crate::program())
 }
 
 /// Reads a numeric CSV file and returns its header and rows.

@@ -6,7 +6,7 @@ use std::path::Path;
 use sheaf_tests::{ClusterOptions, TestCluster};
 
 fn start_cluster(workers: usize) -> TestCluster {
-    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(workers));
+    let cluster = TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(workers));
     for (name, rows) in [("old", 10), ("new", 20)] {
         let lines: String = (0..rows).map(|row| format!("{row},{}\n", row * row % 7)).collect();
         cluster.write(&format!("data/{name}.csv"), &format!("x,y\n{lines}"));

@@ -17,7 +17,7 @@ const ROWS: usize = 6000;
 const FEW_ROWS: usize = 2500;
 
 fn create_runner(rows: usize) -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 11, rows);
     sheaf
 }
@@ -259,7 +259,7 @@ fn csv(other: bool) -> String {
 
 #[test]
 fn test_rows_change_no_fitted_value_of_a_materialized_table() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let job = |file: &str| {
         format!(
             "version: 1\nname: csv\nshard_rows: 64\ntables: {{rows: {file}}}\nprepare: SELECT id, x, x * x AS square, y, part FROM rows\n\

@@ -108,7 +108,7 @@ async fn cluster_secret_grants_all_roles_and_role_secret_grants_one() {
 
 #[test]
 fn a_worker_serves_partials_only_to_workers() {
-    let mut cluster = TestCluster::start(env!("CARGO_BIN_EXE_sheaf-under-test").as_ref(), ClusterOptions::workers(1));
+    let mut cluster = TestCluster::start(crate::program().as_ref(), ClusterOptions::workers(1));
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     cluster.start_worker_with(
         2,

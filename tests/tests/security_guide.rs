@@ -50,7 +50,7 @@ fn documented_setup_gives_a_cluster_that_runs_jobs() {
     for name in ["data", "store"] {
         std::fs::create_dir(folder.join(name)).unwrap();
     }
-    doc_commands::install_binary(env!("CARGO_BIN_EXE_sheaf-under-test"), folder);
+    doc_commands::install_binary(crate::program(), folder);
     write_parts(&folder.join("data"), 5, 2000);
     std::fs::write(folder.join("job.yaml"), JOB).unwrap();
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();

@@ -243,7 +243,7 @@ fn run_all_in_process(variants: &[Variant]) {
 }
 
 fn run_all_on_a_cluster(variant: ClusterVariant) {
-    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(2));
+    let cluster = TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(2));
     let backend: Arc<dyn SqlBackend> = Arc::new(ClusterBackend::new(&cluster, variant));
     let pending = Mutex::new(files());
     let take_script = || pending.lock().unwrap().pop();
@@ -285,7 +285,7 @@ fn cluster_results_and_errors_match_the_scripts_with_one_partition() {
 
 #[test]
 fn a_cluster_reads_what_other_programs_write() {
-    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(2));
+    let cluster = TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(2));
     let only = std::env::var("SHEAF_SLT_FILE").unwrap_or_default();
     let mut files = scripts(files::FOLDER);
     files.retain(|file| file.to_string_lossy().contains(&only));

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use sheaf_tests::SheafRunner;
 
 fn sheaf() -> SheafRunner {
-    SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
+    SheafRunner::new(crate::program())
 }
 
 /// Applies feature steps to a table and returns the rows. `more` holds further sections of the job.

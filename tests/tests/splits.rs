@@ -19,7 +19,7 @@ evaluate: {metrics: [auc, log_loss]}
 
 /// Writes the sales of twenty shops on a hundred days, starting on January 1, 2026.
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let mut rows = String::from("shop,day,kind,visitors,busy\n");
     for day in 0..100 {
         let (month, first) = [(1, 0), (2, 31), (3, 59), (4, 90)].into_iter().rev().find(|(_, first)| day >= *first).unwrap();
@@ -87,7 +87,7 @@ fn splits_by_group_and_by_table() {
 
 #[test]
 fn a_stratified_split_takes_the_same_share_of_every_class() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let class = |i: u32| match (i % 50, i % 10) {
         (0, _) => "seldom",
         (_, 0) => "rare",

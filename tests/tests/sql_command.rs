@@ -17,8 +17,6 @@ use serde_json::{Value, json};
 use sheaf_tests::process::{ProcessOutput, run_to_completion, wait_for, wait_for_output};
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
-
 const CITIES: &str = "city;country;since\nbern;ch;1191-01-01\nlima;pe;1535-01-18\noslo;no;NA\n";
 
 const JOIN: &str = "SELECT c.country, count(*) AS n, min(t.id) AS first FROM t JOIN c USING (city) GROUP BY c.country ORDER BY 1";
@@ -29,7 +27,7 @@ fn write_data(folder: &Path) {
 }
 
 fn cluster() -> TestCluster {
-    let cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(2));
+    let cluster = TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(2));
     write_data(cluster.folder());
     cluster
 }
@@ -153,7 +151,7 @@ fn check_errors(cluster: &TestCluster) {
 
 #[test]
 fn an_embedded_cluster_runs_queries() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     write_data(sheaf.folder());
     let embedded = sheaf.run(&sql_args(JOIN, &["--workers", "2", "-o", "csv", "--pid-file", "pids"])).succeeded();
     assert!(embedded.stdout.starts_with("country,n,first\nch,") && embedded.stdout.lines().count() == 4, "{embedded:?}");
@@ -211,7 +209,7 @@ train: {algorithm: logistic_regression}
 
 #[test]
 fn data_head_and_schema_work_without_a_cluster() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     write_data(sheaf.folder());
     sheaf.write("job.yaml", JOB);
     let head = sheaf.run(&["data", "head", "data/cities.csv", "--delimiter", ";", "--null", "NA"]).succeeded().stdout;
@@ -259,7 +257,7 @@ write: {features: out/matrix/}
 /// rows.
 #[test]
 fn feature_preview_matches_the_written_features() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     write_data(sheaf.folder());
     sheaf.write("seen.yaml", FEATURES);
     sheaf.run(&["run", "seen.yaml", "--workers", "1", "--quiet"]).succeeded();
@@ -306,7 +304,7 @@ fn feature_preview_matches_the_written_features() {
 
 #[test]
 fn previews_report_invalid_input() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     write_data(sheaf.folder());
     sheaf.write("job.yaml", JOB);
     sheaf.write("cut.parquet", "PAR1 and no more");

@@ -15,8 +15,6 @@ use sheaf_runtime::secret::ClusterSecret;
 use sheaf_tests::process::{ProcessOutput, run_to_completion, wait_for, wait_for_output};
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
-
 /// Returns a job over seven files that trains for at most `iterations` iterations.
 fn job(name: &str, iterations: u32) -> String {
     format!(
@@ -40,7 +38,7 @@ publish: {{model: {name}}}
 }
 
 fn cluster(setup: ClusterOptions, rows: usize) -> TestCluster {
-    let cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    let cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_parts(&cluster.folder().join("data"), 5, rows);
     cluster.write("job.yaml", &job("by-hand", 30));
     // With paranoid workers, this job outlasts any test.
@@ -383,7 +381,7 @@ impl Drop for CoordinatorGuard {
 
 #[test]
 fn one_user_of_one_machine_needs_no_settings() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     let start = || {
         let mut command = sheaf.command(&["coordinator", "--listen", "127.0.0.1:0", "--state", "state", "--store", "store"]);
         command.args(["--address-file", "address"]).env("SHEAF_CONFIG_DIR", sheaf.folder().join("config"));
@@ -422,7 +420,7 @@ fn one_user_of_one_machine_needs_no_settings() {
 
 #[test]
 fn contexts_are_stored_and_selected() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     let run = |arguments: &[&str]| {
         let mut command = sheaf.command(arguments);
         command.env("SHEAF_CONFIG_DIR", sheaf.folder().join("config"));
@@ -449,7 +447,7 @@ fn contexts_are_stored_and_selected() {
 
 #[test]
 fn completions_and_man_pages_cover_every_command() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = sheaf.run(&["completions", shell]).succeeded().stdout;
         for word in ["coordinator", "submit", "priority", "drain"] {

@@ -8,7 +8,6 @@ use serde_json::Value;
 use sheaf_tests::cluster::{DEFAULT_TIMEOUT, FollowedJob};
 use sheaf_tests::{ClusterOptions, GroupNetwork, SheafRunner, TestCluster, write_parts};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 const TREES: u64 = 100;
 
 fn write_job(folder: &Path, rows: usize, settings: &str) {
@@ -38,7 +37,7 @@ fn count_work(result: &Value, phase: &str) -> (u64, u64, usize) {
 
 #[test]
 fn one_worker_trains_100_trees_in_at_most_20_rounds() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     write_job(sheaf.folder(), 20_000, "");
     let result = sheaf.run_job("job.yaml", "store", &[]).json();
     let (rounds, steps, _) = count_work(&result, "train");
@@ -50,7 +49,7 @@ fn one_worker_trains_100_trees_in_at_most_20_rounds() {
 
 #[test]
 fn folds_run_side_by_side_on_different_workers() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     write_job(sheaf.folder(), 600, "shard_rows: 256\nsplit: {folds: 3}");
     let result = sheaf.run_job("job.yaml", "store", &["--workers", "2", "--threads", "1"]).json();
     let (rounds, steps, workers) = count_work(&result, "cross-validate");
@@ -61,7 +60,7 @@ fn folds_run_side_by_side_on_different_workers() {
 fn check_group(workers: usize, rows: usize, reduce_scatter: &str) {
     let train = |arguments: &[&str]| {
         let setup = ClusterOptions::workers(workers).without_speculation().with_coordinator_arguments(arguments);
-        let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+        let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
         write_job(cluster.folder(), rows, "shard_rows: 64");
         let text = std::fs::read_to_string(cluster.folder().join("job.yaml")).unwrap();
         cluster.write("job.yaml", &text.replace("trees: 100", "trees: 20, max_leaves: 8"));
@@ -104,11 +103,11 @@ fn wait_for_abort(cluster: &mut TestCluster, reason: &str) {
 
 #[test]
 fn faults_in_the_middle_of_a_loop_do_not_change_the_model() {
-    let embedded = SheafRunner::new(PROGRAM);
+    let embedded = SheafRunner::new(crate::program());
     write_job(embedded.folder(), 1_500, "shard_rows: 128");
     let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
     let setup = ClusterOptions::workers(3).with_coordinator_arguments(&["--worker-timeout", "60s"]);
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
     let (killed, paused) = (cluster.wait_joined(1), cluster.wait_joined(2));
     let job = cluster.submit("job.yaml", &[]);
@@ -136,11 +135,11 @@ fn faults_in_the_middle_of_a_loop_do_not_change_the_model() {
 #[test]
 #[ignore = "full tier"]
 fn loops_save_checkpoints_and_admit_a_new_worker() {
-    let embedded = SheafRunner::new(PROGRAM);
+    let embedded = SheafRunner::new(crate::program());
     write_job(embedded.folder(), 1_500, "shard_rows: 128");
     let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
     let setup = ClusterOptions::workers(2).without_speculation().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
     cluster.kill_coordinator();
     cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-pointer#2")]);
@@ -170,11 +169,11 @@ fn loops_save_checkpoints_and_admit_a_new_worker() {
 
 #[test]
 fn a_failover_in_the_middle_of_a_loop_does_not_change_the_model() {
-    let embedded = SheafRunner::new(PROGRAM);
+    let embedded = SheafRunner::new(crate::program());
     write_job(embedded.folder(), 1_500, "shard_rows: 128");
     let undisturbed = embedded.run_job("job.yaml", "store", &[]).sha256();
     let setup = ClusterOptions::workers(2).with_group(3, GroupNetwork::Loopback).without_speculation();
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
     let job = cluster.submit("job.yaml", &[]);
     wait_for_loop(&mut cluster, &job);
@@ -198,7 +197,7 @@ fn a_group_shares_its_workers_with_another_job_and_can_be_canceled() {
 }
 
 fn check_sharing_and_cancellation(workers: usize, settings: &str) {
-    let mut cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(workers));
+    let mut cluster = TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(workers));
     write_job(cluster.folder(), 1_500, settings);
     let text = std::fs::read_to_string(cluster.folder().join("job.yaml")).unwrap();
     cluster.write("long.yaml", &text.replace("trees: 100", "trees: 10000, learning_rate: 0.001"));

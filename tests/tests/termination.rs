@@ -17,7 +17,7 @@ fn slow_job(iterations: u32) -> String {
 }
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 5, 40_000);
     sheaf.write("job.yaml", &slow_job(100_000));
     sheaf
@@ -139,7 +139,7 @@ fn scratch(temporary: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn next_worker_removes_the_temporary_files_of_a_killed_one() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let temporary = sheaf.folder().join("temporary");
     std::fs::create_dir(&temporary).unwrap();
     let mut killed = waiting_worker(&sheaf, &temporary);

@@ -40,7 +40,7 @@ fn run(sheaf: &SheafRunner, step: &str, shape: &ClusterShape) -> Value {
 
 #[test]
 fn text_features_classify_reviews_on_any_cluster() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_reviews(&sheaf);
     let steps = [
         "{tf_idf: {columns: text, stop_words: english, ngrams: [1, 2], min_texts: 2}}",
@@ -64,7 +64,7 @@ fn text_features_classify_reviews_on_any_cluster() {
 #[test]
 #[ignore = "full tier"]
 fn a_million_hash_buckets_stay_out_of_the_record() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.run(&["data", "generate", "click-logs", "--rows", "4000", "--out", "clicks", "--quiet"]).succeeded();
     let job = "version: 1
 name: clicks
@@ -87,7 +87,7 @@ train: {algorithm: logistic_regression}
 
 #[test]
 fn stop_words_are_those_of_the_language() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     sheaf.write("t.csv", "id,text\n1,Die Suppe für uns und the Brot\n");
     let steps = "[{count_words: {columns: text, stop_words: german}}]";
     sheaf.write("job.yaml", &format!("version: 1\nname: words\ntables: {{t: t.csv}}\nfeatures: {steps}\n"));
@@ -98,7 +98,7 @@ fn stop_words_are_those_of_the_language() {
 
 #[test]
 fn word_vectors_are_the_same_on_any_cluster_and_score_new_texts() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_reviews(&sheaf);
     sheaf.write(
         "new.csv",

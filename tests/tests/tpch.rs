@@ -59,7 +59,7 @@ fn cluster_matches_datafusion_on_every_kind_of_query() {
 /// with DataFusion's.
 fn compare_with_datafusion(statements: &[TestStatement], scale: f64) {
     let setup = ClusterOptions { memory: "512MiB".to_owned(), ..ClusterOptions::workers(2) };
-    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
+    let cluster = TestCluster::start(Path::new(crate::program()), setup);
     let folder = cluster.folder().join("data");
     write_tables(&folder, scale);
     let plain = StockDataFusion::open(&folder, DataFusionSettings::default());

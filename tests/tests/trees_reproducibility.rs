@@ -59,7 +59,7 @@ fn multiclass_job(name: &str, shard_rows: u32) -> String {
 }
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 11, ROWS);
     sheaf
 }
@@ -271,14 +271,14 @@ fn write_fault_jobs(folder: &Path) {
 
 /// Returns the model hash of a run on one worker without faults.
 fn undisturbed(file: &str) -> String {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_fault_jobs(sheaf.folder());
     sheaf.run_job(file, "store", &["--workers", "1"]).sha256()
 }
 
 fn cluster(more: &[&str]) -> TestCluster {
     let cluster = TestCluster::start(
-        Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")),
+        Path::new(crate::program()),
         ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(more),
     );
     write_fault_jobs(cluster.folder());

@@ -74,7 +74,7 @@ train: {{algorithm: logistic_regression, l2: 0.01}}
 
 #[test]
 fn vectors_are_features_however_they_are_stored() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let numbers = numbers();
     let fixed = FixedSizeListArray::new(
         Arc::new(Field::new("item", DataType::Float64, true)),
@@ -116,7 +116,7 @@ fn vectors_are_features_however_they_are_stored() {
 
 #[test]
 fn vectors_of_unequal_length_are_rejected() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     let rows =
         |odd: &str| (0..40).map(|i| format!("{i},\"{}\",{}\n", if i == 7 { odd } else { "[1, 2]" }, i % 2)).collect::<String>();
     sheaf.write("a.csv", &format!("id,v,y\n{}", rows("[1, 2, 3]")));

@@ -38,7 +38,7 @@ fn train(trees: u32, more: &str) -> String {
 }
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 11, 3000);
     write_parts(&sheaf.folder().join("more"), 12, 2000);
     sheaf
@@ -150,7 +150,7 @@ fn write_fault_jobs(folder: &Path) {
 #[test]
 #[ignore = "full tier"]
 fn dart_warm_start_with_median_leaves_survives_kills() {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_fault_jobs(sheaf.folder());
     let undisturbed = |workers: &str| {
         let store = format!("store-{workers}");
@@ -160,7 +160,7 @@ fn dart_warm_start_with_median_leaves_survives_kills() {
     let expected = undisturbed("1");
     assert_eq!(undisturbed("3"), expected);
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
-    let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_fault_jobs(cluster.folder());
     let old = cluster.submit("old.yaml", &[]);
     cluster.wait_model(&old);

@@ -29,7 +29,7 @@ publish: {model: shared}
 
 /// Starts a cluster with `good` workers that may read the data, followed by `blind` workers that may not.
 fn cluster(good: usize, blind: usize) -> TestCluster {
-    let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(good));
+    let mut cluster = TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(good));
     cluster.allow_warnings(&[DiagnosticCode::WorkerExcluded, DiagnosticCode::ShardFailed]);
     for number in good + 1..=good + blind {
         cluster.start_worker_with(number, WorkerLaunchOptions { deny_data_access: true, ..WorkerLaunchOptions::default() });

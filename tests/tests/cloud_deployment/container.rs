@@ -10,7 +10,7 @@ use sheaf_tests::process::run_to_completion;
 use sheaf_tests::python::notebook_python;
 
 use super::host::Host;
-use super::{DEPLOY, PROGRAM, until};
+use super::{DEPLOY, until};
 
 /// A directory of the host that is mounted in a container.
 pub struct VolumeMount {
@@ -41,7 +41,7 @@ impl<'a> SimulatedContainer<'a> {
     /// Creates a container. It can resolve the names that the host knows at this time.
     pub fn create(host: &'a Host, name: &str, spec: ContainerSpec) -> Self {
         let mut words = vec![format!("{DEPLOY}/vm/test/container.sh"), host.folder.join(name).display().to_string()];
-        words.push(PROGRAM.to_owned());
+        words.push(crate::program().to_owned());
         for mount in &spec.mounts {
             let mode = if mount.is_read_only { "ro" } else { "rw" };
             words.extend([mount.source.display().to_string(), mount.target.clone(), mode.to_owned()]);

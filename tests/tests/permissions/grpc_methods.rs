@@ -463,7 +463,7 @@ fn every_method_checks_the_token_the_role_and_the_namespace() {
 
 #[test]
 fn a_token_works_on_loopback_without_tls_but_not_on_a_worker() {
-    let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(0));
+    let mut cluster = TestCluster::start(Path::new(crate::program()), ClusterOptions::workers(0));
     cluster.allow_warnings(&[DiagnosticCode::CallRejected]);
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let arguments = vec!["--listen".to_owned(), address.clone()];

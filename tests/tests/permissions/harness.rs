@@ -43,7 +43,7 @@ pub fn cluster_options(members: u64) -> ClusterOptions {
 impl TeamCluster {
     /// Starts the cluster, and creates both namespaces with their data and job files.
     pub fn start(options: ClusterOptions) -> Self {
-        let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), options);
+        let mut cluster = TestCluster::start(Path::new(crate::program()), options);
         cluster.allow_warnings(&[DiagnosticCode::CallRejected]);
         let teams = Self { cluster, tokens: BTreeMap::new() };
         for (team, seed) in [("red", 3), ("blue", 5)] {

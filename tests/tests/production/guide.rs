@@ -10,7 +10,7 @@ use sheaf_tests::cluster::NodeProcess;
 use sheaf_tests::doc_commands::{install_binary, shell_command};
 use sheaf_tests::process::run_to_completion;
 
-use super::{MockWebhook, PROGRAM, wait_for};
+use super::{MockWebhook, wait_for};
 
 const PAGE: &str = include_str!("../../../docs/guides/production.md");
 
@@ -36,7 +36,7 @@ fn json(folder: &Path, line: &str) -> Value {
 fn published_served_drifted_retrained_promoted() {
     let (folder, hook) = (tempfile::tempdir().unwrap(), MockWebhook::start());
     let folder = folder.path();
-    install_binary(PROGRAM, folder);
+    install_binary(crate::program(), folder);
     let [cluster, server] =
         [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap()).map(|port| port.local_addr().unwrap().to_string());
     let page = PAGE.replace("127.0.0.1:7433", &cluster).replace("127.0.0.1:8080", &server);

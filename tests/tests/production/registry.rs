@@ -3,11 +3,11 @@
 use serde_json::json;
 use sheaf_tests::{SheafRunner, write_parts};
 
-use super::{PROGRAM, job, split_args};
+use super::{job, split_args};
 
 #[test]
 fn only_a_better_model_is_promoted_and_what_a_rollback_needs_is_kept() {
-    let sheaf = SheafRunner::new(PROGRAM);
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 5, 6000);
     sheaf.write("job.yaml", &job("m", "publish: {promote: {metric: log_loss}, export: onnx}"));
     let run_json = |line: &str| sheaf.run(&split_args(&format!("{line} -o json"))).succeeded().json();

@@ -28,7 +28,7 @@ publish: {model: guarded}
 ";
 
 fn sheaf() -> SheafRunner {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 3, 2000);
     sheaf.write("job.yaml", JOB);
     sheaf

@@ -58,7 +58,7 @@ fn count_log_lines(cluster: &TestCluster) -> [usize; 2] {
 
 fn cluster() -> TestCluster {
     let setup = ClusterOptions { drain_timeout: Some(Duration::from_secs(300)), ..ClusterOptions::workers(2) };
-    let cluster = TestCluster::start(Path::new(super::PROGRAM), setup);
+    let cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_parts(&cluster.folder().join("data/parts"), 5, 900);
     cluster
 }

@@ -20,7 +20,7 @@ const QUICK: &str = "SELECT a.id, a.label, b.id % 7 AS x FROM t a JOIN t b ON a.
 #[test]
 fn queries_are_listed_counted_and_canceled() {
     let setup = ClusterOptions::workers(0).with_coordinator_arguments(&["--admin", "127.0.0.1:0"]);
-    let mut cluster = TestCluster::start(Path::new(super::PROGRAM), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_parts(&cluster.folder().join("data/parts"), 5, 3000);
     check_query_waits_runs_and_is_canceled(&mut cluster);
     check_running_job_shows_its_stages(&mut cluster);

@@ -124,10 +124,7 @@ fn all() -> Vec<Learner> {
 
 /// Starts a cluster that runs all jobs concurrently, and writes the data and the job files.
 fn cluster(setup: ClusterOptions) -> TestCluster {
-    let cluster = TestCluster::start(
-        Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")),
-        setup.with_coordinator_arguments(&["--running-jobs", "20"]),
-    );
+    let cluster = TestCluster::start(Path::new(crate::program()), setup.with_coordinator_arguments(&["--running-jobs", "20"]));
     write_parts(&cluster.folder().join("data"), 11, ROWS);
     for learner in all() {
         cluster.write(&learner.file(), &learner.text);

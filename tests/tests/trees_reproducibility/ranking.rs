@@ -38,7 +38,7 @@ publish: {{model: {name}}}
 
 /// Checks that a job gives the same model and metrics on 1, 2, 3 and 5 workers, and returns its test NDCG.
 fn train_reproducibly(name: &str, grade: &str, more: &str, train: &str) -> f64 {
-    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(crate::program());
     write_parts(&sheaf.folder().join("data"), 11, ROWS);
     sheaf.write("job.yaml", &job(name, grade, more, train));
     let (mut hashes, mut metrics) = (BTreeMap::new(), BTreeMap::new());
@@ -83,12 +83,12 @@ fn write_fault_job(folder: &Path) {
 #[ignore = "full tier"]
 fn a_ranking_survives_a_kill_a_join_and_a_coordinator_killed() {
     let undisturbed = {
-        let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+        let sheaf = SheafRunner::new(crate::program());
         write_fault_job(sheaf.folder());
         sheaf.run_job("job.yaml", "store", &["--workers", "1"]).sha256()
     };
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
-    let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_fault_job(cluster.folder());
     assert_eq!(cluster.train_through_faults("job.yaml", [8, 25]), undisturbed);
     cluster.finish();
