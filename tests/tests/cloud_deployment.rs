@@ -48,7 +48,7 @@ fn until(what: &str, condition: impl Fn() -> bool) {
 fn create_operator_host(shared: &Path) -> Host {
     let operator = Host::hub(shared);
     // The bundle gets this wrapper script instead of the binary, because packing a debug build is slow.
-    std::fs::write(shared.join("sheaf"), format!("#!/bin/sh\nexec '{crate::program()}' \"$@\"\n")).unwrap();
+    std::fs::write(shared.join("sheaf"), format!("#!/bin/sh\nexec '{}' \"$@\"\n", crate::program())).unwrap();
     std::fs::write(shared.join("short.yaml"), format!("{JOB}{SHORT}\n")).unwrap();
     std::fs::write(shared.join("endless.yaml"), format!("{JOB}{ENDLESS}\n")).unwrap();
     operator.run_ok("chmod +x sheaf; mkdir data store");

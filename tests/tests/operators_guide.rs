@@ -84,7 +84,7 @@ impl GuideMachine {
     fn start(folder: PathBuf, address: Ipv4Addr) -> Self {
         std::fs::create_dir_all(folder.join("bin")).unwrap();
         // A script stands in for the binary, which is too large to copy many times.
-        std::fs::write(folder.join("sheaf"), format!("#!/bin/sh\nexec '{crate::program()}' \"$@\"\n")).unwrap();
+        std::fs::write(folder.join("sheaf"), format!("#!/bin/sh\nexec '{}' \"$@\"\n", crate::program())).unwrap();
         let listeners = [(); 2].map(|()| TcpListener::bind((address, 0)).unwrap());
         let [service, admin] = listeners.map(|listener| listener.local_addr().unwrap());
         let mut command = shell_command(&folder, "exec sh -u");
