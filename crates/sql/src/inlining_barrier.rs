@@ -6,13 +6,9 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use datafusion::catalog::Session;
 use datafusion::common::{DFSchemaRef, Result, internal_err};
-use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 
 use crate::workarounds::reset_equivalence_properties::ResetEquivalencesExec;
 
@@ -72,21 +68,11 @@ impl UserDefinedLogicalNodeCore for InliningBarrier {
 }
 
 /// Plans a barrier as a [`ResetEquivalencesExec`], through which no physical rule moves an expression either.
-pub(crate) struct BarrierPlanner;
-
-#[async_trait]
-impl ExtensionPlanner for BarrierPlanner {
-    async fn plan_extension(
-        &self,
-        _planner: &dyn PhysicalPlanner,
-        node: &dyn UserDefinedLogicalNode,
-        _logical_inputs: &[&LogicalPlan],
-        physical_inputs: &[Arc<dyn ExecutionPlan>],
-        _session: &dyn Session,
-        _context: &PhysicalPlanningContext,
-    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        let (true, [input]) = (node.as_any().is::<InliningBarrier>(), physical_inputs) else { return Ok(None) };
-        let plan: Arc<dyn ExecutionPlan> = Arc::new(ResetEquivalencesExec::new(Arc::clone(input))?);
-        Ok(Some(plan))
-    }
+pub(crate) fn plan_barrier(
+    node: &dyn UserDefinedLogicalNode,
+    physical_inputs: &[Arc<dyn ExecutionPlan>],
+) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let (true, [input]) = (node.as_any().is::<InliningBarrier>(), physical_inputs) else { return Ok(None) };
+    let plan: Arc<dyn ExecutionPlan> = Arc::new(ResetEquivalencesExec::new(Arc::clone(input))?);
+    Ok(Some(plan))
 }

@@ -9,6 +9,7 @@ pub mod conditional_calls;
 pub mod deadline;
 pub mod execution_context;
 mod forecast;
+mod forward_scan;
 pub mod functions;
 pub mod inlining_barrier;
 mod lambda_syntax;

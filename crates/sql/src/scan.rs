@@ -30,7 +30,6 @@ use std::sync::Arc;
 
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::config::{CsvOptions as EngineCsv, TableParquetOptions};
 use datafusion::common::{DFSchema, DataFusionError, Result as QueryResult, ScalarValue, Statistics};
@@ -60,6 +59,7 @@ use sheaf_table_spec::{CsvOptions, TableFormat};
 use self::column_layout::ColumnLayoutProvider;
 use self::row_positions::RowPositionExec;
 use self::statistics::ScanProperties;
+use crate::forward_scan::forward_scan;
 use crate::functions::from_text::{ConversionSpec, from_text};
 use crate::short_circuit::guard_predicate;
 
@@ -130,7 +130,6 @@ struct PinnedTableProvider {
     first_splits: Vec<usize>,
 }
 
-#[async_trait]
 impl TableProvider for PinnedTableProvider {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -157,7 +156,11 @@ impl TableProvider for PinnedTableProvider {
         Ok(filters.iter().map(pushdown).collect())
     }
 
-    async fn scan(
+    forward_scan!(PinnedTableProvider);
+}
+
+impl PinnedTableProvider {
+    async fn plan_scan(
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,

@@ -26,7 +26,7 @@ pub use scalar::{PythonFunc, PythonFuncSpec};
 pub(crate) use scalar::{is_python_call, keep_case_lazy};
 pub use table_exec::{PythonTableExec, PythonTableSpec};
 pub use table_node::is_python_table;
-pub(crate) use table_node::{PythonTablePlanner, apply_python_table};
+pub(crate) use table_node::{apply_python_table, plan_python_table};
 
 /// Returns the runner of a session, or one that runs nothing.
 pub fn find_user_code(config: &SessionConfig) -> UserCodeRunner {

@@ -4,13 +4,10 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::{DFSchema, DFSchemaRef, Result, internal_err};
-use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use sheaf_errors::JobError;
 use sheaf_formats::batches::prepared_schema;
 use sheaf_table_spec::python::{DEFAULT_BUCKETS, PythonTable};
@@ -88,25 +85,16 @@ impl UserDefinedLogicalNodeCore for PythonTableNode {
 }
 
 /// Plans the two operators of a Python table. The optimizer inserts the shuffle and the sort between them.
-pub(crate) struct PythonTablePlanner;
-
-#[async_trait]
-impl ExtensionPlanner for PythonTablePlanner {
-    async fn plan_extension(
-        &self,
-        _planner: &dyn PhysicalPlanner,
-        node: &dyn UserDefinedLogicalNode,
-        _logical_inputs: &[&LogicalPlan],
-        physical_inputs: &[Arc<dyn ExecutionPlan>],
-        session: &dyn Session,
-        _context: &PhysicalPlanningContext,
-    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        let (Some(node), [input]) = (node.as_any().downcast_ref::<PythonTableNode>(), physical_inputs) else { return Ok(None) };
-        let runner = find_user_code(session.config());
-        let buckets = node.table.buckets.unwrap_or(DEFAULT_BUCKETS);
-        let keyed = Arc::new(GroupKeyExec::new(Arc::clone(input), node.table.by.clone(), buckets));
-        let spec = PythonTableSpec { name: node.name.clone(), table: node.table.clone(), scope: runner.scope.as_ref().clone() };
-        let plan: Arc<dyn ExecutionPlan> = Arc::new(PythonTableExec::try_new(keyed, spec, runner.host)?);
-        Ok(Some(plan))
-    }
+pub(crate) fn plan_python_table(
+    node: &dyn UserDefinedLogicalNode,
+    physical_inputs: &[Arc<dyn ExecutionPlan>],
+    session: &dyn Session,
+) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let (Some(node), [input]) = (node.as_any().downcast_ref::<PythonTableNode>(), physical_inputs) else { return Ok(None) };
+    let runner = find_user_code(session.config());
+    let buckets = node.table.buckets.unwrap_or(DEFAULT_BUCKETS);
+    let keyed = Arc::new(GroupKeyExec::new(Arc::clone(input), node.table.by.clone(), buckets));
+    let spec = PythonTableSpec { name: node.name.clone(), table: node.table.clone(), scope: runner.scope.as_ref().clone() };
+    let plan: Arc<dyn ExecutionPlan> = Arc::new(PythonTableExec::try_new(keyed, spec, runner.host)?);
+    Ok(Some(plan))
 }

@@ -14,7 +14,7 @@ use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::TableScan;
 
 pub use exec::RecursionExec;
-pub(crate) use planner::{RecursionPlanner, isolate_steps};
+pub(crate) use planner::{isolate_steps, plan_recursion};
 pub use spec::RecursionSpec;
 
 /// Returns whether a scan reads the previous iteration of a recursive CTE instead of a table.

@@ -5,27 +5,25 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchemaRef, Result, internal_err, plan_err};
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::{SessionState, SessionStateBuilder};
-use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
     Expr, Extension, LogicalPlan, LogicalPlanBuilder, RecursiveQuery, UserDefinedLogicalNode, UserDefinedLogicalNodeCore,
 };
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::work_table::WorkTableExec;
-use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
+use datafusion::physical_planner::PhysicalPlanner;
 
 use super::exec::RecursionExec;
 use super::spec::{RecursionSpec, StepSource};
 use crate::workarounds::decorrelation::{columns, project};
 
-/// Replaces each recursive query of an optimized plan by a node for [`RecursionPlanner`]. Returns `None` if it has none.
+/// Replaces each recursive query of an optimized plan by a node for [`plan_recursion`]. Returns `None` if it has none.
 pub(crate) fn isolate_steps(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     if !plan.exists(|node| Ok(matches!(node, LogicalPlan::RecursiveQuery(_))))? {
         return Ok(None);
@@ -148,39 +146,31 @@ impl UserDefinedLogicalNodeCore for RecursionNode {
 }
 
 /// Plans the nodes that [`isolate_steps`] makes.
-pub(crate) struct RecursionPlanner;
-
-#[async_trait]
-impl ExtensionPlanner for RecursionPlanner {
-    async fn plan_extension(
-        &self,
-        planner: &dyn PhysicalPlanner,
-        node: &dyn UserDefinedLogicalNode,
-        _logical_inputs: &[&LogicalPlan],
-        physical_inputs: &[Arc<dyn ExecutionPlan>],
-        session: &dyn Session,
-        _context: &PhysicalPlanningContext,
-    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        let Some(node) = node.as_any().downcast_ref::<RecursionNode>() else { return Ok(None) };
-        let state = single_partition_state(session)?;
-        let step = planner.create_physical_plan(&node.step, &state).await?;
-        // Work tables cannot be serialized, so empty leaves stand in for them.
-        let mut sources = Vec::new();
-        let step = step.transform_up(|operator| {
-            if let Some(scan) = operator.downcast_ref::<WorkTableExec>() {
-                sources.push(Some(node.source_of(scan)?));
-                return Ok(Transformed::yes(Arc::new(EmptyExec::new(operator.schema())) as Arc<dyn ExecutionPlan>));
-            }
-            if operator.is::<EmptyExec>() {
-                sources.push(None);
-            }
-            Ok(Transformed::no(operator))
-        })?;
-        let columns = node.schema.fields().iter().map(|field| (field.name().clone(), field.is_nullable())).collect();
-        let spec = RecursionSpec { name: node.name.clone(), is_distinct: node.is_distinct, columns, sources };
-        let plan: Arc<dyn ExecutionPlan> = Arc::new(RecursionExec::try_new(physical_inputs.to_vec(), step.data, spec)?);
-        Ok(Some(plan))
-    }
+pub(crate) async fn plan_recursion(
+    planner: &dyn PhysicalPlanner,
+    node: &dyn UserDefinedLogicalNode,
+    physical_inputs: &[Arc<dyn ExecutionPlan>],
+    session: &dyn Session,
+) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Some(node) = node.as_any().downcast_ref::<RecursionNode>() else { return Ok(None) };
+    let state = single_partition_state(session)?;
+    let step = planner.create_physical_plan(&node.step, &state).await?;
+    // Work tables cannot be serialized, so empty leaves stand in for them.
+    let mut sources = Vec::new();
+    let step = step.transform_up(|operator| {
+        if let Some(scan) = operator.downcast_ref::<WorkTableExec>() {
+            sources.push(Some(node.source_of(scan)?));
+            return Ok(Transformed::yes(Arc::new(EmptyExec::new(operator.schema())) as Arc<dyn ExecutionPlan>));
+        }
+        if operator.is::<EmptyExec>() {
+            sources.push(None);
+        }
+        Ok(Transformed::no(operator))
+    })?;
+    let columns = node.schema.fields().iter().map(|field| (field.name().clone(), field.is_nullable())).collect();
+    let spec = RecursionSpec { name: node.name.clone(), is_distinct: node.is_distinct, columns, sources };
+    let plan: Arc<dyn ExecutionPlan> = Arc::new(RecursionExec::try_new(physical_inputs.to_vec(), step.data, spec)?);
+    Ok(Some(plan))
 }
 
 /// Returns the session with the settings and rules of single-process execution.

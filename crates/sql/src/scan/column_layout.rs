@@ -8,7 +8,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::{DFSchema, Result, Statistics};
@@ -20,6 +19,8 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 use sheaf_formats::table::{OpenTable, TablePartitions, partitions, planning_schema};
 use sheaf_formats::types::{self, ColumnSpec};
+
+use crate::forward_scan::forward_scan;
 
 /// Returns the name of the scan's column with the values of the directories.
 fn directory_column(name: &str) -> String {
@@ -82,7 +83,6 @@ impl ColumnLayoutProvider {
     }
 }
 
-#[async_trait]
 impl TableProvider for ColumnLayoutProvider {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -102,7 +102,11 @@ impl TableProvider for ColumnLayoutProvider {
         self.stored.supports_filters_pushdown(&filters.iter().collect::<Vec<_>>())
     }
 
-    async fn scan(
+    forward_scan!(ColumnLayoutProvider);
+}
+
+impl ColumnLayoutProvider {
+    async fn plan_scan(
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Int64Type, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::stats::Precision;
 use datafusion::common::{DFSchema, Result, Statistics, plan_err};
@@ -23,6 +22,7 @@ use object_store::ObjectMeta;
 use sheaf_formats::table::{self, OpenTable};
 
 use super::read_files::{CONTENT_COLUMN, PATH_COLUMN, ReadFilesExec, ReadFilesSpec, SIZE_COLUMN};
+use crate::forward_scan::forward_scan;
 use crate::short_circuit::guard_predicate;
 
 /// The largest number of files in a batch.
@@ -70,7 +70,6 @@ impl FileListProvider {
     }
 }
 
-#[async_trait]
 impl TableProvider for FileListProvider {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -96,7 +95,11 @@ impl TableProvider for FileListProvider {
         Ok(filters.iter().map(pushdown).collect())
     }
 
-    async fn scan(
+    forward_scan!(FileListProvider);
+}
+
+impl FileListProvider {
+    async fn plan_scan(
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,

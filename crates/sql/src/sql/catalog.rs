@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::memory::{MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider};
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, Session, TableProvider};
 use datafusion::common::{DataFusionError, Result as QueryResult};
@@ -18,6 +17,7 @@ use sheaf_errors::JobError;
 
 use super::bundles::{self, ColumnBundles};
 use super::{PlannedStatement, SqlTable, SqlView, message};
+use crate::forward_scan::forward_scan;
 use crate::python::apply_python_table;
 use crate::relations::OperatorPlanner;
 use crate::workarounds::functional_dependencies::TrueDependencyPlanner;
@@ -145,7 +145,6 @@ impl ViewRegistry {
 #[derive(Debug)]
 struct SchemaOnlyTable(SchemaRef);
 
-#[async_trait]
 impl TableProvider for SchemaOnlyTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.0)
@@ -155,7 +154,11 @@ impl TableProvider for SchemaOnlyTable {
         TableType::Base
     }
 
-    async fn scan(
+    forward_scan!(SchemaOnlyTable);
+}
+
+impl SchemaOnlyTable {
+    async fn plan_scan(
         &self,
         _state: &dyn Session,
         _projection: Option<&Vec<usize>>,

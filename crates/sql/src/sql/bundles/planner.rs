@@ -9,17 +9,18 @@ use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::{DFSchema, DFSchemaRef, Result, internal_err};
 use datafusion::execution::context::QueryPlanner;
-use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNodeCore};
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
+use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
 
 use super::exec::{BatchLayout, BundleExec};
 use super::has_bundles;
 use crate::bundle_schema::expand_bundle;
 use crate::deadline;
-use crate::inlining_barrier::BarrierPlanner;
-use crate::python::PythonTablePlanner;
-use crate::recursion::{RecursionPlanner, isolate_steps};
+use crate::inlining_barrier::plan_barrier;
+use crate::python::plan_python_table;
+use crate::recursion::{isolate_steps, plan_recursion};
 
 /// Returns the plan with each bundle of its result replaced by its columns. The returned plan must stay the root.
 ///
@@ -115,15 +116,32 @@ impl QueryPlanner for BundlePlanner {
         let input = isolated.as_ref().unwrap_or(input);
         let guarded = crate::short_circuit::guard_plan(input)?;
         let input = guarded.as_ref().unwrap_or(input);
-        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
-            Arc::new(PythonTablePlanner),
-            Arc::new(RecursionPlanner),
-            Arc::new(BarrierPlanner),
-        ]);
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(NodePlanner)]);
         let physical_plan = deadline::with_deadline(planner.create_physical_plan(input, session)).await?;
         match expansion {
             Some(expansion) => Ok(Arc::new(BundleExec::try_new(physical_plan, layout(expansion.prepared))?)),
             None => Ok(physical_plan),
+        }
+    }
+}
+
+/// Plans all of Sheaf's own logical nodes, because each implementation of the trait [compiles slowly](crate::forward_scan).
+struct NodePlanner;
+
+#[async_trait]
+impl ExtensionPlanner for NodePlanner {
+    async fn plan_extension(
+        &self,
+        planner: &dyn PhysicalPlanner,
+        node: &dyn UserDefinedLogicalNode,
+        _logical_inputs: &[&LogicalPlan],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        session: &dyn Session,
+        _context: &PhysicalPlanningContext,
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        match plan_python_table(node, inputs, session)?.or(plan_barrier(node, inputs)?) {
+            Some(plan) => Ok(Some(plan)),
+            None => plan_recursion(planner, node, inputs, session).await,
         }
     }
 }

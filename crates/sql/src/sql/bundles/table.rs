@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, Statistics};
@@ -15,6 +14,7 @@ use datafusion::physical_plan::ExecutionPlan;
 
 use super::bundle_field;
 use super::exec::{BatchLayout, BundleExec, ColumnRun};
+use crate::forward_scan::forward_scan;
 
 /// Presents another table with bundles in place of some columns.
 #[derive(Debug, Clone)]
@@ -61,7 +61,6 @@ pub fn bundle_rows(plan: &LogicalPlan, rows: &RecordBatch) -> Result<RecordBatch
     BatchLayout::Bundled(runs.collect()).convert_batch(rows, rows.schema_ref(), &table.schema)
 }
 
-#[async_trait]
 impl TableProvider for BundledTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -81,7 +80,11 @@ impl TableProvider for BundledTable {
         self.inner.supports_filters_pushdown(filters)
     }
 
-    async fn scan(
+    forward_scan!(BundledTable);
+}
+
+impl BundledTable {
+    async fn plan_scan(
         &self,
         state: &dyn Session,
         projection: Option<&Vec<usize>>,
