@@ -4,10 +4,6 @@
 //! and a dynamic `mmap` threshold), a process holds up to 50% more memory than its data needs. Other C libraries are
 //! left unchanged.
 
-// Without optimization, this wrapper would slow down every allocation.
-#[cfg(all(target_os = "linux", target_env = "gnu", any(test, not(debug_assertions))))]
-mod column_buffers;
-
 /// Configures the allocator. Must be called at startup, before any thread is spawned.
 pub(crate) fn configure() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -9,6 +9,7 @@
 pub mod artifact;
 pub mod blobs;
 pub mod checks;
+mod column_buffer;
 pub mod custom_metrics;
 pub mod data_profile;
 pub mod encoding;

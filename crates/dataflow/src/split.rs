@@ -20,6 +20,7 @@ use sheaf_learn_core::shard::{DataSplit, ShardRowLayout};
 use sheaf_numeric::hash::{RandomFolds, time_id};
 use sheaf_statistics::strata::StratificationBuckets;
 
+use crate::column_buffer::{allocate_column, collect_column};
 use crate::features::canonical_string::for_each_string;
 use crate::features::distinct::{distinct_strings, map_strings};
 use crate::features::{FeatureType, FitError};
@@ -429,9 +430,9 @@ impl SplitPermutation {
 
     /// Returns `value(row)` for every row, in the new order.
     pub(crate) fn gather<T: Clone>(&self, rows: usize, value: impl Fn(usize) -> T) -> Vec<T> {
-        let Some(order) = &self.order else { return (0..rows).map(value).collect() };
+        let Some(order) = &self.order else { return collect_column((0..rows).map(value)) };
         // Copy the repeated folds instead of computing them again.
-        let (training_rows, mut out) = (self.layout.split_rows[0], Vec::with_capacity(order.len()));
+        let (training_rows, mut out) = (self.layout.split_rows[0], allocate_column(order.len()));
         out.extend(order[..training_rows].iter().map(|row| value(*row as usize)));
         out.extend_from_within(..self.layout.folds.last().map_or(0, |last| training_rows - last));
         out.extend(order[out.len()..].iter().map(|row| value(*row as usize)));
@@ -440,7 +441,7 @@ impl SplitPermutation {
 
     /// Returns a copy of `values` in the new order.
     pub(crate) fn gather_slice<T: Copy>(&self, values: &[T]) -> Vec<T> {
-        let Some(order) = &self.order else { return values.to_vec() };
+        let Some(order) = &self.order else { return collect_column(values.iter().copied()) };
         match self.runs.get_or_init(|| RowRuns::find(order)) {
             Some(runs) => runs.gather(values),
             None => self.gather(values.len(), |row| values[row]),
@@ -451,7 +452,7 @@ impl SplitPermutation {
     pub(crate) fn apply<T: Clone>(&self, values: Vec<T>) -> Vec<T> {
         match &self.order {
             None => values,
-            Some(order) => order.iter().map(|i| values[*i as usize].clone()).collect(),
+            Some(order) => collect_column(order.iter().map(|i| values[*i as usize].clone())),
         }
     }
 

@@ -7,6 +7,7 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type};
 use sheaf_learn_core::shard::{EncodedColumn, F32Column};
 
+use crate::column_buffer::collect_column;
 use crate::features::FeatureType;
 use crate::features::column_types::to_f64;
 use crate::split::SplitPermutation;
@@ -68,13 +69,13 @@ fn encode_f32(mut values: Vec<f32>) -> EncodedColumn {
 fn encode_f64(values: Vec<f64>) -> EncodedColumn {
     let fits_f32 = |chunk: &[f64]| chunk.iter().fold(true, |fits, v| fits & (v.is_nan() | (f64::from(*v as f32) == *v)));
     if values.chunks(TEST_CHUNK_ROWS).all(fits_f32) {
-        return encode_canonical_f32(values.into_iter().map(|v| if v.is_nan() { f32::NAN } else { v as f32 }).collect());
+        return encode_canonical_f32(collect_column(values.into_iter().map(|v| if v.is_nan() { f32::NAN } else { v as f32 })));
     }
     EncodedColumn::F64(values.into_iter().map(|v| if v.is_nan() { f64::NAN } else { v }).collect())
 }
 
 fn encode_short_integers<T: Copy + Into<f32>>(values: &[T]) -> EncodedColumn {
-    encode_canonical_f32(values.iter().map(|v| (*v).into()).collect())
+    encode_canonical_f32(collect_column(values.iter().map(|v| (*v).into())))
 }
 
 fn encode_integers<T: Copy + Into<i64>>(values: &[T]) -> EncodedColumn {
@@ -83,9 +84,9 @@ fn encode_integers<T: Copy + Into<i64>>(values: &[T]) -> EncodedColumn {
     // An `f32` holds every integer in `-EXACT_LIMIT..EXACT_LIMIT`. After the shift, exactly those have no higher bit set.
     let bits = integers().fold(0, |bits, v| bits | v.wrapping_add(EXACT_LIMIT));
     if (0..2 * EXACT_LIMIT).contains(&bits) {
-        return encode_canonical_f32(integers().map(|v| v as i32 as f32).collect());
+        return encode_canonical_f32(collect_column(integers().map(|v| v as i32 as f32)));
     }
-    encode_f64(integers().map(|v| v as f64).collect())
+    encode_f64(collect_column(integers().map(|v| v as f64)))
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 //! Grouping rows by split leaves most training rows next to their neighbors. A run of consecutive rows is copied with
 //! one move of a fixed size, whose excess the next run overwrites, so that no branch depends on the length of a run.
 
+use crate::column_buffer::allocate_column;
+
 /// The number of values in one move. Longer runs are divided.
 const MAX_RUN_ROWS: usize = 8;
 
@@ -52,7 +54,7 @@ impl RowRuns {
     /// Returns `values` in the new order.
     pub(super) fn gather<T: Copy>(&self, values: &[T]) -> Vec<T> {
         let values = &values[..self.source_rows];
-        let mut out = Vec::<T>::with_capacity(self.rows + MAX_RUN_ROWS);
+        let mut out = allocate_column::<T>(self.rows + MAX_RUN_ROWS);
         let target = out.as_mut_ptr();
         // Bounds checks would take more instructions than the moves.
         for &(row, position) in &self.starts {
