@@ -159,6 +159,15 @@ fn every_logged_warning_has_a_diagnostic_code() {
 }
 
 #[test]
+fn plan_traversals_are_type_erased() {
+    let generic_uses = ["TreeNode,", "TreeNode}", "TreeNode;", ".map_expressions(", ".transform_up_with_subqueries("];
+    let is_generic = |file: &SourceFile| file.stem() != "traversal" && generic_uses.iter().any(|text| file.code().contains(text));
+    let files = ["sql", "query"].into_iter().flat_map(read_crate_sources);
+    let paths: Vec<String> = files.filter(is_generic).map(|file| file.path).collect();
+    assert!(paths.is_empty(), "use `sheaf_sql::traversal`, which compiles each traversal once, in these files: {paths:#?}");
+}
+
+#[test]
 fn no_file_exceeds_the_line_limit() {
     let is_long = |file: &SourceFile| file.text.lines().count() > MAX_FILE_LINES;
     let paths: Vec<String> = read_all_sources().into_iter().filter(is_long).map(|file| file.path).collect();

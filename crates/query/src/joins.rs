@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::compute::SortOptions;
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DataFusionError, JoinSide, Result};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::PhysicalExpr;
@@ -26,6 +26,7 @@ use sheaf_sql::physical::{
     position_after_join_selection,
 };
 use sheaf_sql::scan::row_positions::RowPositionExec;
+use sheaf_sql::traversal::TreeTraversal;
 
 use super::semi_join_reduction::SemiJoinReduction;
 use crate::small_broadcasts::MergeSmallBroadcasts;

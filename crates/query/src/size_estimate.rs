@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::physical_plan::FileScanConfig;
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
@@ -15,6 +15,7 @@ use datafusion::physical_plan::unnest::UnnestExec;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
 use sheaf_sql::physical::{SequentialUnionExec, estimate_output_bytes, estimate_row_bytes};
 use sheaf_sql::scan::read_files::ReadFilesExec;
+use sheaf_sql::traversal::TreeTraversal;
 
 /// The assumed number of output rows per input row of `unnest`.
 const UNNEST_FACTOR: usize = 32;

@@ -10,11 +10,12 @@ use ballista_core::JobId;
 use ballista_core::execution_plans::{ShuffleWriter, ShuffleWriterExec, SortShuffleWriterExec, UnresolvedShuffleExec};
 use ballista_scheduler::planner::{DefaultDistributedPlanner, DistributedPlanner};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion_proto::physical_plan::PhysicalProtoConverterExtension;
 use prost::Message;
+use sheaf_sql::traversal::TreeTraversal;
 
 use crate::codec::SheafPhysicalCodec;
 use crate::workarounds::deep_plans::PieceConverter;

@@ -36,6 +36,7 @@ mod settings;
 mod short_circuit;
 mod size_estimate;
 pub mod sql;
+pub mod traversal;
 pub mod unary;
 mod value_size;
 mod walk;

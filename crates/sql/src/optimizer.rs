@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, Operator, try_cast};
 use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
@@ -17,6 +17,7 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use crate::deadline::DeadlineRule;
 use crate::logical_rule::Rule;
 use crate::restore_schema;
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// The name of DataFusion's filter pushdown rule.
 const FILTER_PUSHDOWN_RULE: &str = "push_down_filter";
@@ -95,7 +96,7 @@ impl OptimizerRule for GuardedFilterPushdown {
         pushed.transform_data(|plan| {
             let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };
             let schema = Arc::clone(filter.input.schema());
-            plan.map_expressions(|condition| block_bound_inference(condition, &schema))
+            plan.map_expressions_dyn(|condition| block_bound_inference(condition, &schema))
         })
     }
 }

@@ -7,7 +7,7 @@
 //! the scans already have their predicates for pruning.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, merge_schema, split_binary_owned, split_conjunction_owned};
@@ -15,6 +15,7 @@ use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPla
 
 use crate::models::ModelFunc;
 use crate::python::is_python_call;
+use crate::traversal::{PlanTraversal, TreeTraversal};
 use crate::workarounds::keep_cast::keep_cast;
 
 /// Common functions that accept every value in a column, and so need no guard.
@@ -73,7 +74,7 @@ pub(crate) fn guard_plan(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
                     let guarded = guard_value(expr, &schema)?;
                     Ok(if guarded.transformed { guarded.update_data(|expr| name.restore(expr)) } else { guarded })
                 };
-                return node.map_expressions(|expr| {
+                return node.map_expressions_dyn(|expr| {
                     if matches!(expr, Expr::GroupingSet(_)) { expr.map_children(guard) } else { guard(expr) }
                 });
             }
@@ -92,7 +93,7 @@ fn as_connective(expr: &Expr) -> Option<Operator> {
 fn has_connective(node: &LogicalPlan) -> Result<bool> {
     let stop_at_connective =
         |part: &Expr| Ok(as_connective(part).map_or(TreeNodeRecursion::Continue, |_| TreeNodeRecursion::Stop));
-    Ok(node.apply_expressions(|expr| expr.apply(stop_at_connective))? == TreeNodeRecursion::Stop)
+    Ok(node.apply_expressions_dyn(|expr| expr.apply(stop_at_connective))? == TreeNodeRecursion::Stop)
 }
 
 /// Returns a predicate that keeps the same rows, and evaluates the conjuncts that can fail last and one at a time. The other

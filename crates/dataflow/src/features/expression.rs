@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{ArrayRef, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, DataFusionError, ScalarValue};
 use datafusion::logical_expr::{Expr, Volatility};
 use datafusion::physical_expr::PhysicalExpr;
@@ -24,6 +24,7 @@ use sheaf_sql::nesting_limit;
 use sheaf_sql::session::create_session;
 use sheaf_sql::sql::plan_expression;
 use sheaf_sql::sql::spark::{self, BoundExpression};
+use sheaf_sql::traversal::TreeTraversal;
 use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery};
 
@@ -171,7 +172,7 @@ fn substitute_params(
     columns: &[(String, FeatureType)],
 ) -> Result<(Expr, Vec<String>), JobError> {
     let (mut used_params, mut unknown_param) = (Vec::new(), None);
-    let bound_expr = expr.transform(|e| {
+    let bound_expr = expr.transform_up(|e| {
         let Expr::Placeholder(placeholder) = &e else { return Ok(Transformed::no(e)) };
         let name = placeholder.id.trim_start_matches('$').to_string();
         let Some(value) = params.get(&name).and_then(param_to_scalar) else {

@@ -13,8 +13,9 @@ use std::path::{Path, PathBuf};
 use ballista_core::execution_plans::ShuffleReaderExec;
 use ballista_core::serde::scheduler::PartitionLocation;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::physical_plan::ExecutionPlan;
+use sheaf_sql::traversal::TreeTraversal;
 use std::sync::Arc;
 
 /// Finds and links the shuffle files of other workers on this machine.

@@ -14,13 +14,14 @@ use ballista_core::serde::protobuf;
 use ballista_core::serde::scheduler::PartitionLocation;
 use ballista_core::utils::GrpcClientConfig;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use sheaf_sql::physical::estimate_row_bytes;
+use sheaf_sql::traversal::TreeTraversal;
 use sheaf_sql::unary;
 
 use crate::bucket::external_error;

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use arrow::datatypes::Field;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal, TryCastExpr};
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, StandardWindowExpr, WindowExpr};
@@ -21,6 +21,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, displaya
 use sheaf_errors::DiagnosticCode;
 
 use sheaf_sql::physical::RequireSinglePartitionExec;
+use sheaf_sql::traversal::TreeTraversal;
 use sheaf_sql::workarounds::window_ignore_nulls::FlaggedWindowFunc;
 
 /// Compares a plan with its decoded copy. Returns an error that names the operator and the property if they differ.

@@ -5,7 +5,6 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{AsArray, IntervalMonthDayNanoArray};
 use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
 use arrow::temporal_conversions::NANOSECONDS_IN_DAY;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::utils::take_function_args;
 use datafusion::common::{DFSchema, DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
@@ -16,6 +15,7 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::whole_days::WholeDays;
 use crate::rejection::reject;
+use crate::traversal::TreeTraversal;
 
 const NAME: &str = "interval_product";
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);

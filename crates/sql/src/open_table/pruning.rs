@@ -12,7 +12,6 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array};
 use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
 use datafusion::catalog::TableProvider;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::datasource::MemTable;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
 use datafusion::physical_optimizer::pruning::{PruningPredicateBuilder, PruningStatistics};
@@ -37,6 +36,7 @@ use crate::open_table::open_pruned;
 use crate::session::create_session;
 use crate::sql::partition_predicates::{self, FILE_INDEX_COLUMN, TableMention};
 use crate::sql::{self, SqlTable, SqlView};
+use crate::traversal::TreeTraversal;
 
 /// The size and the number of files up to which the types of a table are inferred from its skipped files too.
 const MAX_VERIFIED_BYTES: u64 = 64 << 20;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_plan::ExecutionPlan;
 #[expect(deprecated, reason = "a cross join does not yet fill its batches itself, as the other operators do")]
 use datafusion::physical_plan::coalesce_batches::CoalesceBatchesExec;
@@ -18,6 +18,7 @@ use super::string_view_filter::substitute_string_view_filter;
 use super::timestamp_arithmetic::substitute_timestamp_arithmetic;
 use super::unnest_input::split_unnest_input;
 use crate::scan::csv_source::substitute_csv_scan;
+use crate::traversal::TreeTraversal;
 
 /// The minimum number of rows per batch after a cross join.
 const BATCH_ROWS: usize = 8192;

@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{Array, RecordBatch, new_empty_array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DataFusionError, Result, plan_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,7 @@ use sheaf_table_spec::python::PythonCall;
 
 use super::errors::to_query_error;
 use super::{ArrowCall, call_arrow, output_schema};
+use crate::traversal::TreeTraversal;
 
 /// The serialized form of a [`PythonFunc`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

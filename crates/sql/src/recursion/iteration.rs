@@ -7,7 +7,7 @@ use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::memory::MemorySourceConfig;
@@ -22,6 +22,7 @@ use futures::{StreamExt, TryStreamExt};
 use sheaf_formats::batches::{canonical_values, cast_strict};
 
 use super::spec::RecursionSpec;
+use crate::traversal::TreeTraversal;
 
 /// The maximum number of iterations that add rows.
 const MAX_ITERATIONS: usize = 10_000;

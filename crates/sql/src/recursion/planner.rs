@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::Session;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchemaRef, Result, internal_err, plan_err};
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::{provider_as_source, source_as_provider};
@@ -21,6 +21,7 @@ use datafusion::physical_planner::PhysicalPlanner;
 
 use super::exec::RecursionExec;
 use super::spec::{RecursionSpec, StepSource};
+use crate::traversal::TreeTraversal;
 use crate::workarounds::decorrelation::{columns, project};
 
 /// Replaces each recursive query of an optimized plan by a node for [`plan_recursion`]. Returns `None` if it has none.

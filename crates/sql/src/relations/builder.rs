@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Column, DFSchemaRef, DataFusionError, NullHandling, Result, ScalarValue, UnnestOptions};
 use datafusion::functions_window::row_number::row_number_udwf;
 use datafusion::logical_expr::expr::WindowFunction;
@@ -18,6 +17,7 @@ use datafusion::sql::sqlparser::ast;
 use sheaf_formats::types;
 
 use crate::rejection::reject;
+use crate::traversal::TreeTraversal;
 pub(super) use crate::workarounds::decorrelation::{columns, project};
 
 /// Returns a call of one of the session's scalar functions.

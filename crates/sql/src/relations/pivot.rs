@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::utils::{conjunction, find_aggregate_exprs};
@@ -12,6 +12,7 @@ use datafusion::sql::sqlparser::ast::{self, ExprWithAlias, PivotValueSource};
 
 use super::builder::{call, columns, project, tuple_items};
 use crate::rejection::reject;
+use crate::traversal::TreeTraversal;
 
 /// The maximum number of columns that one PIVOT creates.
 const MAX_COLUMNS: usize = 1_000;

@@ -8,13 +8,14 @@ use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_
 use arrow::compute::{is_not_null, take_arrays};
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::row::{RowConverter, SortField};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{HashMap, NullEquality, Result, not_impl_err};
 use datafusion::logical_expr::{Expr, ExprSchemable, Join, JoinType, LogicalPlan};
 use datafusion::physical_expr::PhysicalExpr;
 use sheaf_formats::batches::new_batch;
 
 use super::{RowwiseQuery, to_physical, with_nullable_fields};
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Returns whether a plan only scans, filters, projects and joins tables.
 pub fn has_only_joins(plan: &LogicalPlan) -> bool {
@@ -23,7 +24,7 @@ pub fn has_only_joins(plan: &LogicalPlan) -> bool {
         P::TableScan(_) | P::Filter(_) | P::Projection(_) | P::SubqueryAlias(_) | P::Join(_) => Ok(TreeNodeRecursion::Continue),
         _ => Ok(TreeNodeRecursion::Stop),
     };
-    matches!(plan.apply_with_subqueries(visit), Ok(TreeNodeRecursion::Continue))
+    matches!(plan.apply_with_subqueries_dyn(visit), Ok(TreeNodeRecursion::Continue))
 }
 
 /// The position of the row that has each key. Keys are in Arrow's row format.

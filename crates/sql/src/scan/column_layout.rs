@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, Statistics};
 use datafusion::datasource::TableType;
 use datafusion::logical_expr::{Case, Expr, TableProviderFilterPushDown, ident};
@@ -21,6 +21,7 @@ use sheaf_formats::table::{OpenTable, TablePartitions, partitions, planning_sche
 use sheaf_formats::types::{self, ColumnSpec};
 
 use crate::forward_scan::forward_scan;
+use crate::traversal::TreeTraversal;
 
 /// Returns the name of the scan's column with the values of the directories.
 fn directory_column(name: &str) -> String {

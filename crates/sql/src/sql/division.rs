@@ -3,19 +3,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
+
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Returns one warning for each distinct integer division in the plan as written.
 pub(super) fn integer_division_warnings(plan: &LogicalPlan, path: &str) -> Vec<String> {
     let mut divisions = BTreeSet::new();
     // Expressions whose type cannot be determined are reported elsewhere.
-    let _ = plan.apply_with_subqueries(|node| {
+    let _ = plan.apply_with_subqueries_dyn(|node| {
         let input_schema =
             node.inputs().iter().try_fold(DFSchema::empty(), |schema_so_far, input| schema_so_far.join(input.schema()));
         let schema = input_schema.map_or_else(|_| Arc::clone(node.schema()), Arc::new);
-        node.apply_expressions(|expr| collect_integer_divisions(expr, &schema, &mut divisions))
+        node.apply_expressions_dyn(|expr| collect_integer_divisions(expr, &schema, &mut divisions))
     });
     let to_warning = |division: String| {
         format!(

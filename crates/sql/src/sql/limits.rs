@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion, TreeNodeVisitor};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion, TreeNodeVisitor};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
@@ -18,6 +18,7 @@ use sheaf_errors::JobError;
 use super::message;
 use crate::bundle_schema;
 use crate::inlining_barrier::add_barrier;
+use crate::traversal::{PlanTraversal, TreeTraversal};
 use crate::walk::walk;
 
 /// The maximum number of plan nodes, with views and CTEs inlined.
@@ -61,7 +62,7 @@ impl AnalyzerRule for InliningLimitRule {
             return Ok(plan);
         }
         let mut barriers = visitor.barriers.into_iter();
-        let limited = plan.transform_up_with_subqueries(|node| {
+        let limited = plan.transform_up_with_subqueries_dyn(|node| {
             let columns = if is_alias(&node) { barriers.next().flatten() } else { None };
             Ok(match columns {
                 Some(columns) => Transformed::yes(add_barrier(node, columns)),
@@ -145,7 +146,7 @@ impl VisitorMut for WindowCounter {
 /// shared subplans may be a small graph with very many paths.
 fn check_size(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let (mut nodes, mut max_width, mut columns, mut join_columns) = (0, 0, 0, 0);
-    let traversal = plan.apply_with_subqueries(|node| {
+    let traversal = plan.apply_with_subqueries_dyn(|node| {
         let width = bundle_schema::flat_fields(node.schema().as_arrow()).count();
         (nodes, max_width, columns) = (nodes + 1, width.max(max_width), columns + width);
         join_columns += if matches!(node, LogicalPlan::Join(_)) { width } else { 0 };
@@ -334,6 +335,6 @@ fn inlined_size(expr: &Expr, schema: &DFSchema, columns: &[InlinedSize]) -> Resu
         }
     }
     let mut visitor = ExprSizeVisitor { schema, columns, current_depth: 0, size: InlinedSize::default() };
-    expr.visit(&mut visitor)?;
+    datafusion::common::tree_node::TreeNode::visit(expr, &mut visitor)?;
     Ok(visitor.size)
 }

@@ -50,6 +50,7 @@ use sheaf_table_spec::python::PythonTable;
 use sheaf_table_spec::{JobParam, SqlQuery, quote_identifier};
 
 use crate::deadline;
+use crate::traversal::PlanTraversal;
 use crate::workarounds::{distinct_from_precedence, opaque_subplans};
 use bundles::ColumnBundles;
 use catalog::{QueryScope, ViewRegistry};
@@ -409,7 +410,7 @@ impl PlannedQuery {
 /// Returns the names of the tables that the plan and its subqueries scan.
 fn base_tables(plan: &LogicalPlan) -> Result<BTreeSet<String>, datafusion::common::DataFusionError> {
     let mut tables = BTreeSet::new();
-    plan.apply_with_subqueries(|node| {
+    plan.apply_with_subqueries_dyn(|node| {
         if let LogicalPlan::TableScan(scan) = node
             && !crate::recursion::is_work_table(scan)
         {

@@ -13,6 +13,7 @@ use sheaf_errors::JobError;
 
 use super::limits::MAX_COLUMNS;
 use super::message;
+use crate::traversal::PlanTraversal;
 use crate::walk::walk;
 
 /// The maximum sum of the squared widths of all SELECT lists, aggregates and DISTINCTs. Two nodes of 10,000 columns
@@ -31,7 +32,7 @@ pub(super) fn check_statement(statement: &mut Statement, path: &str) -> Result<(
 /// Checks a plan whose views are inlined and whose wildcards are expanded.
 pub(super) fn check_plan(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let (mut widths, mut unions, mut subqueries) = (NodeWidths::default(), 0, 0);
-    let traversal = plan.apply_with_subqueries(|node| {
+    let traversal = plan.apply_with_subqueries_dyn(|node| {
         match node {
             LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_) => {
                 widths.add(node.schema().fields().len());

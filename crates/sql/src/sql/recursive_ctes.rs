@@ -10,6 +10,7 @@ use sheaf_errors::JobError;
 
 use super::message;
 use crate::recursion::is_work_table;
+use crate::traversal::PlanTraversal;
 
 /// Names the SELECT items of recursive CTEs that have a column list. DataFusion would reject `SELECT id, id, 0, 0`.
 pub(super) fn name_items(query: &mut Query) {
@@ -30,7 +31,7 @@ pub(super) fn name_items(query: &mut Query) {
 /// Rejects a CTE that reads itself only in a subquery expression, which DataFusion plans as a plain union. Returns warnings.
 pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<Vec<String>, JobError> {
     let (mut names, mut warnings, mut unbound) = (HashSet::new(), Vec::new(), None);
-    let traversal = plan.apply_with_subqueries(|node| {
+    let traversal = plan.apply_with_subqueries_dyn(|node| {
         match node {
             LogicalPlan::RecursiveQuery(query) if names.insert(query.name.to_lowercase()) => {
                 warnings.extend(truncation_warnings(query, path));

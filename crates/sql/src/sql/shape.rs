@@ -3,10 +3,11 @@
 //! A row-wise plan only projects and filters one table, so workers can evaluate it as they read the files. A general
 //! plan needs the distributed query engine.
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::QueryShape;
+use crate::traversal::TreeTraversal;
 
 /// Returns the [`QueryShape`] of a plan.
 pub(super) fn classify_plan(plan: &LogicalPlan) -> QueryShape {

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -21,6 +21,7 @@ use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, LogicalPla
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use sheaf_formats::types;
 
+use crate::traversal::{PlanTraversal, TreeTraversal};
 use crate::workarounds::keep_cast::{keep_cast, unwrap_keep_cast};
 use crate::workarounds::simplifier_guards::{match_both_zeros, separate_in_lists};
 
@@ -53,8 +54,8 @@ fn rewrite_casts(
     rewrite: fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
     let has_cast = |expr: &Expr| expr.exists(|part| Ok(matches!(part, Expr::Cast(_) | Expr::TryCast(_))));
-    let search =
-        node.apply_expressions(|expr| Ok(if has_cast(expr)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }))?;
+    let search = node
+        .apply_expressions_dyn(|expr| Ok(if has_cast(expr)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }))?;
     if search != TreeNodeRecursion::Stop {
         return Ok(Transformed::no(node));
     }
@@ -71,7 +72,7 @@ fn rewrite_casts(
         let saved_name = name_preserver.save(&expr);
         Ok(rewrite(expr, &schema)?.update_data(|expr| saved_name.restore(expr)))
     };
-    node.map_expressions(|expr| match &expr {
+    node.map_expressions_dyn(|expr| match &expr {
         Expr::GroupingSet(_) => expr.map_children(rewrite_preserving_name),
         _ => rewrite_preserving_name(expr),
     })

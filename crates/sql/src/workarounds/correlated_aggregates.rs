@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinConstraint, NullEquality, Result, Spans};
 use datafusion::functions_aggregate::first_last::first_value;
 use datafusion::logical_expr::expr::{AggregateFunction, Exists, InSubquery, SetComparison, SetQuantifier};
@@ -19,6 +19,7 @@ use datafusion::logical_expr::{
     binary_expr, cast, lit, when,
 };
 
+use crate::traversal::TreeTraversal;
 use crate::workarounds::decorrelation::{DuplicateRows, columns, is_correlated, is_simple, lift_predicates, project};
 
 /// Rewrites the subqueries in the expressions of one plan node.

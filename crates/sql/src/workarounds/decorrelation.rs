@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::expr::BinaryExpr;
 use datafusion::logical_expr::utils::{conjunction, find_out_reference_exprs, split_conjunction};
@@ -24,6 +24,7 @@ use datafusion::logical_expr::{
 
 use crate::rejection::reject;
 use crate::row_numbers::replace_sort;
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Specifies whether duplicate rows of a subquery affect its consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +77,7 @@ pub(crate) fn lift_predicates(plan: LogicalPlan, duplicates: DuplicateRows, oute
     }
     // A subquery has fewer nodes than any query that contains it, so nested subqueries get different key names.
     let mut node_count = 0;
-    plan.apply_with_subqueries(|_| {
+    plan.apply_with_subqueries_dyn(|_| {
         node_count += 1;
         Ok(TreeNodeRecursion::Continue)
     })?;

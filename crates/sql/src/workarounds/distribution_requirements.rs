@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinType, Result};
 use datafusion::physical_expr::LexOrdering;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
@@ -26,6 +26,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use crate::plan_rewriting::with_inputs;
 use crate::settings::QuerySettings;
 use crate::size_estimate::estimate_output_bytes;
+use crate::traversal::TreeTraversal;
 use crate::workarounds::require_single_partition::RequireSinglePartitionExec;
 
 /// Makes these requirements explicit in the plan. Runs before shuffles and sorts are inserted.

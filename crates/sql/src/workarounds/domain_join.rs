@@ -5,13 +5,14 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinType, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, find_out_reference_exprs, split_conjunction};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, ident, lit, when};
 
 use super::decorrelation::{columns, contains_subquery, is_correlated, project};
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Rewrites the scalar subqueries of a projection or filter. Their correlated predicates must already be in one filter.
 pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -31,7 +32,7 @@ pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     };
     let outer = OuterRows { input, predicate };
     let name_preserver = NamePreserver::new(&node);
-    node.map_expressions(|expr| {
+    node.map_expressions_dyn(|expr| {
         let saved_name = name_preserver.save(&expr);
         let rewritten = expr.transform_up(|expr| {
             let Expr::ScalarSubquery(subquery) = &expr else { return Ok(Transformed::no(expr)) };

@@ -19,6 +19,8 @@ use datafusion::logical_expr::{Distinct, LogicalPlan};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use datafusion::sql::sqlparser::ast::{Ident, TableAlias, TableFactor};
 
+use crate::traversal::PlanTraversal;
+
 /// The optimizer rules that read functional dependencies.
 pub(crate) const CONSUMERS: [&str; 4] =
     ["eliminate_duplicated_expr", "eliminate_join", "optimize_projections", "replace_distinct_aggregate"];
@@ -71,13 +73,13 @@ impl RelationPlanner for TrueDependencyPlanner {
 
 /// Returns the plan without the dependencies of operators that get them wrong, and without those derived from them.
 pub(crate) fn remove_false_dependencies(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let search = plan.apply_with_subqueries(|node| {
+    let search = plan.apply_with_subqueries_dyn(|node| {
         Ok(if may_derive_false_dependency(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     if search != TreeNodeRecursion::Stop {
         return Ok(plan);
     }
-    let corrected = plan.transform_up_with_subqueries(|node| {
+    let corrected = plan.transform_up_with_subqueries_dyn(|node| {
         let mut node = node.recompute_schema()?;
         if may_derive_false_dependency(&node) {
             match &mut node {

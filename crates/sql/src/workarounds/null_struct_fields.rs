@@ -5,9 +5,10 @@
 //! That also keeps the optimizer from moving field accesses below joins, which fails for computed join keys (unreported).
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan, Unnest};
 
+use crate::traversal::TreeTraversal;
 use crate::workarounds::decorrelation::{columns, project};
 use crate::workarounds::null_fields::null_fields;
 

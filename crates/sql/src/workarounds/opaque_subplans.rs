@@ -12,6 +12,8 @@ use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNodeCore};
 
+use crate::traversal::PlanTraversal;
+
 /// The number of consecutive projections, filters and aliases from which a table is hidden.
 const MIN_CHAIN_NODES: usize = 10;
 
@@ -25,7 +27,7 @@ pub(crate) fn hide_long_chain(plan: LogicalPlan) -> Result<LogicalPlan> {
         node = node.inputs()[0];
     }
     // The planner must find the references to an outer query, and those of a recursive CTE to itself.
-    let search = plan.apply_with_subqueries(|node| {
+    let search = plan.apply_with_subqueries_dyn(|node| {
         let is_work_table = matches!(node, LogicalPlan::TableScan(scan)
             if source_as_provider(&scan.source).is_ok_and(|table| table.is::<CteWorkTable>()));
         Ok(if is_work_table || node.contains_outer_reference() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })

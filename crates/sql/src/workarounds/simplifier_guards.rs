@@ -8,13 +8,14 @@
 //! * A long IN list compares floats by their bits, so 0.0 does not match -0.0.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr, lit};
 
 use super::decorrelation::contains_subquery;
 use super::keep_cast::{keep_cast, unwrap_keep_cast};
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Guards CASE, the bitwise operators and IN lists of columns, before optimization. Doing so twice is harmless.
 pub(crate) fn guard_expression(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
@@ -178,7 +179,7 @@ fn rewrite_matches(
     is_match: fn(&Expr) -> bool,
     rewrite: fn(Expr) -> Expr,
 ) -> Result<Transformed<LogicalPlan>> {
-    let search = node.apply_expressions(|expr| {
+    let search = node.apply_expressions_dyn(|expr| {
         Ok(if expr.exists(|part| Ok(is_match(part)))? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     if search != TreeNodeRecursion::Stop {
@@ -191,7 +192,7 @@ fn rewrite_matches(
             expr.transform_up(|part| Ok(if is_match(&part) { Transformed::yes(rewrite(part)) } else { Transformed::no(part) }))?;
         Ok(rewritten.update_data(|expr| saved_name.restore(expr)))
     };
-    node.map_expressions(|expr| match &expr {
+    node.map_expressions_dyn(|expr| match &expr {
         Expr::GroupingSet(_) => expr.map_children(rewrite_preserving_name),
         _ => rewrite_preserving_name(expr),
     })

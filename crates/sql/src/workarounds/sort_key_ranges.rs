@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Operator, Projection, Sort, SortExpr, ident};
 
 use crate::restore_schema::restore_columns;
+use crate::traversal::TreeTraversal;
 
 /// Rewrites a sort or an aggregate, and leaves other nodes alone.
 pub(crate) fn project_keys(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

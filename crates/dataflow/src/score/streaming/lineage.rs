@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt64Array};
 use arrow::compute::{concat_batches, take};
 use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue};
 use datafusion::datasource::{MemTable, provider_as_source};
 use datafusion::logical_expr::{
@@ -24,6 +24,7 @@ use sheaf_sql::physical;
 use sheaf_sql::python::is_python_table;
 use sheaf_sql::recursion::is_work_table;
 use sheaf_sql::sql::bundles;
+use sheaf_sql::traversal::{PlanTraversal, TreeTraversal};
 
 /// Prefix of the names of row number columns.
 const ROW_NUMBER_PREFIX: &str = "__sheaf_input_row_";
@@ -49,7 +50,7 @@ pub(super) fn run_traced<'a>(
         let bundled_input = bundles::bundle_rows(&plan, input)?;
         // Point every scan at the input, including those in subquery expressions. The tracer then replaces the scans
         // outside subquery expressions again, to add row numbers.
-        let plan = plan.transform_up_with_subqueries(|node| match node {
+        let plan = plan.transform_up_with_subqueries_dyn(|node| match node {
             LogicalPlan::TableScan(scan) if !is_work_table(&scan) => {
                 scan_batch(&scan, bundled_input.clone()).map(Transformed::yes)
             }

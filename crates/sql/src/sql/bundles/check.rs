@@ -5,16 +5,17 @@
 //! or match different ones by position, as UNION can. Such a query is planned again without bundles.
 
 use datafusion::common::DFSchema;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Distinct, Expr, Join, LogicalPlan};
 
 use super::whole_rows::is_set_operation;
 use super::{UNUSED, has_bundles, sort_key};
 use crate::bundle_schema::{BUNDLE_PREFIX, bundle_members};
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Returns whether bundles only pass through the plan under their own names, break ties, or are compared with themselves.
 pub(in crate::sql) fn only_passes_bundles(plan: &LogicalPlan) -> bool {
-    let search = plan.apply_with_subqueries(|node| Ok(continue_if(node_passes_bundles(node))));
+    let search = plan.apply_with_subqueries_dyn(|node| Ok(continue_if(node_passes_bundles(node))));
     search.is_ok_and(|recursion| recursion != TreeNodeRecursion::Stop) && !plan.schema().has_column_with_unqualified_name(UNUSED)
 }
 

@@ -15,6 +15,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use super::bundle_field;
 use super::exec::{BatchLayout, BundleExec, ColumnRun};
 use crate::forward_scan::forward_scan;
+use crate::traversal::PlanTraversal;
 
 /// Presents another table with bundles in place of some columns.
 #[derive(Debug, Clone)]
@@ -51,7 +52,7 @@ impl BundledTable {
 /// Returns the rows of the only table of a plan in the layout in which the plan scans them.
 pub fn bundle_rows(plan: &LogicalPlan, rows: &RecordBatch) -> Result<RecordBatch> {
     let mut bundled_table = None;
-    plan.apply_with_subqueries(|node| {
+    plan.apply_with_subqueries_dyn(|node| {
         let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
         bundled_table = source_as_provider(&scan.source)?.downcast_ref::<BundledTable>().cloned();
         Ok(TreeNodeRecursion::Stop)

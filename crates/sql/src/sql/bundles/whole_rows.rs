@@ -22,6 +22,7 @@ use super::exec::expand_array;
 use super::has_bundles;
 use super::sort_key::tie_breaker;
 use crate::bundle_schema::{BUNDLE_PREFIX, bundle_members};
+use crate::traversal::PlanTraversal;
 
 /// Returns the function `normalize_bundle`.
 pub(crate) fn normalize_bundle() -> ScalarUDF {
@@ -37,7 +38,7 @@ pub(super) fn is_set_operation(join: &Join) -> bool {
 
 /// Normalizes the bundles that a plan compares. This is the last step of planning, after views have been inlined.
 pub(in crate::sql) fn normalize_compared_bundles(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|node| match node {
+    let rewritten = plan.transform_up_with_subqueries_dyn(|node| match node {
         LogicalPlan::Distinct(Distinct::All(input)) if has_bundles(input.schema().as_arrow()) => {
             let columns = input.schema().iter().map(|(table, field)| {
                 let column = Expr::Column(Column::from((table, field)));

@@ -1,12 +1,13 @@
 //! Replaces numeric operators with the overflow-checked, NaN-canonicalizing function in
 //! [`crate::functions::arithmetic`].
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::BinaryExpr;
 use datafusion::logical_expr::{Expr, ExprSchemable};
 
 use crate::functions::arithmetic::calculate;
+use crate::traversal::TreeTraversal;
 
 /// Replaces the arithmetic operators in `expr` with `calculate` calls.
 pub(super) fn rewrite_checked_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {

@@ -1,8 +1,10 @@
 //! Float equality in `count(DISTINCT a, b)`, which counts structs. DataFusion compares their fields by their bits.
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable, lit};
+
+use crate::traversal::TreeTraversal;
 
 /// The prefix of the field names of those structs.
 pub(crate) const FIELD_PREFIX: &str = "__distinct_";

@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, lit};
 use sheaf_spark::types::contains_type;
 
 use crate::bundle_schema::BUNDLE_PREFIX;
 use crate::functions::normalize_floats::{NAME, NormalizeFloats};
+use crate::traversal::TreeTraversal;
 use crate::workarounds::decorrelation::columns;
 
 /// Normalizes the keys of GROUP BY, DISTINCT and the set operations.

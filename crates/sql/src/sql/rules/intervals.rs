@@ -3,7 +3,7 @@
 //! Arrow compares months, then days, then nanoseconds, and would consider 30 hours shorter than one day.
 
 use arrow::datatypes::{DataType, IntervalUnit};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::functions_aggregate::first_last;
 use datafusion::logical_expr::expr::{AggregateFunction, Between, BinaryExpr, InList};
@@ -11,6 +11,7 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator, cast};
 
 use crate::functions::interval_length::interval_length;
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Rewrites the interval keys of a sort node to sort by length.
 pub(super) fn rewrite_sort_keys(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -18,7 +19,7 @@ pub(super) fn rewrite_sort_keys(node: LogicalPlan) -> Result<Transformed<Logical
         return Ok(Transformed::no(node));
     }
     let schema = merge_schema(&node.inputs());
-    node.map_expressions(|expr| match any_interval([&expr], &schema) {
+    node.map_expressions_dyn(|expr| match any_interval([&expr], &schema) {
         true => Ok(Transformed::yes(length_expr(expr, &schema)?)),
         false => Ok(Transformed::no(expr)),
     })

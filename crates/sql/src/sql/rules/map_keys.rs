@@ -3,11 +3,12 @@
 //! DataFusion plans `m[k]` as `get_field`, which accepts only a constant of exactly the key type.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::functions_nested::expr_fn::{array_element, map_extract};
 use datafusion::logical_expr::{Expr, ExprSchemable, lit, try_cast};
 
+use crate::traversal::TreeTraversal;
 use crate::workarounds::null_fields::null_fields;
 
 /// Rewrites such subscripts to calls of `map_extract`.

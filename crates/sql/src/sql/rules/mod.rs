@@ -20,7 +20,7 @@ mod volatile;
 mod windows;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRewriter};
+use datafusion::common::tree_node::{Transformed, TreeNodeRewriter};
 use datafusion::common::{DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -30,6 +30,7 @@ use sheaf_errors::JobError;
 
 use super::message;
 use crate::rejection::{RejectedSqlError, reject};
+use crate::traversal::{PlanTraversal, TreeTraversal};
 use required_columns::{RequiredColumns, RequiredColumnsByNode};
 
 /// The analyzer rule that applies the determinism rewrites.
@@ -53,7 +54,7 @@ impl AnalyzerRule for DeterminismRule {
         };
         let plan = plan.rewrite_with_subqueries(&mut rewriter)?.data;
         let plan = limit::make_result_order_total(plan)?;
-        Ok(plan.transform_up_with_subqueries(crate::workarounds::sort_key_ranges::project_keys)?.data)
+        Ok(plan.transform_up_with_subqueries_dyn(crate::workarounds::sort_key_ranges::project_keys)?.data)
     }
 }
 
@@ -72,8 +73,8 @@ pub(super) fn apply(
 /// Rewrites a plan so that comparisons, arithmetic and subqueries follow standard SQL semantics. This may duplicate
 /// subqueries.
 pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
-    let plan = plan.transform_up_with_subqueries(float_keys::rewrite_keys).map_err(|e| to_job_error(&e, path))?.data;
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let plan = plan.transform_up_with_subqueries_dyn(float_keys::rewrite_keys).map_err(|e| to_job_error(&e, path))?.data;
+    let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
         let node = intervals::rewrite_sort_keys(node)?.transform_data(rewrite_node_expressions)?;
         let node = node
             .transform_data(crate::workarounds::empty_grouping_sets::rewrite)?
@@ -112,7 +113,7 @@ fn rewrite_node_expressions(node: LogicalPlan) -> Result<Transformed<LogicalPlan
         let saved_name = name_preserver.save(&expr);
         Ok(rewrite_expr_semantics(expr, &schema)?.update_data(|expr| saved_name.restore(expr)))
     };
-    node.map_expressions(|expr| match &expr {
+    node.map_expressions_dyn(|expr| match &expr {
         // Each key of a grouping set is a column of its own, and the arguments of `grouping` must equal the keys.
         Expr::GroupingSet(_) => expr.map_children(rewrite_preserving_name),
         Expr::AggregateFunction(call) if call.func.name() == "grouping" => expr.map_children(rewrite_preserving_name),

@@ -2,13 +2,14 @@
 //! them are valid Spark SQL with another meaning. Each error suggests what to write instead.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{BinaryExpr, Case, InSubquery, ScalarFunction, SetComparison};
 use datafusion::logical_expr::{Expr, ExprSchemable, Operator};
 
 use super::intervals::is_comparison;
 use super::reject;
+use crate::traversal::TreeTraversal;
 
 /// Fields of Java's date patterns and their `strftime` equivalents.
 const PATTERN_FIELDS: [(&str, &str); 17] = [

@@ -6,9 +6,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::mem::Discriminant;
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, JoinType, Result};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
+
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// The required output columns of a node, by position.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +56,7 @@ pub(super) struct RequiredColumnsByNode {
 impl RequiredColumnsByNode {
     pub(super) fn analyze(plan: &LogicalPlan) -> Result<Self> {
         let (mut nodes, mut by_address) = (Vec::new(), HashMap::<*const LogicalPlan, RequiredColumns>::new());
-        plan.apply_with_subqueries(|node| {
+        plan.apply_with_subqueries_dyn(|node| {
             let required = by_address.get(&std::ptr::from_ref(node)).cloned().unwrap_or(RequiredColumns::All);
             for (input, input_required) in node.inputs().into_iter().zip(required_input_columns(node, &required)) {
                 // A node with several parents must provide the columns that any of them requires.

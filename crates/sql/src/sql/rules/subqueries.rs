@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use super::reject;
 use crate::workarounds::decorrelation::{contains_subquery, is_subquery};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, ExprSchema, Result, ScalarValue};
 use datafusion::functions_aggregate::bool_and_or::bool_or;
 use datafusion::logical_expr::expr::{BinaryExpr, Exists, InSubquery, SetComparison, SetQuantifier};
@@ -28,6 +28,7 @@ use datafusion::logical_expr::{
 use super::super::shape::without_order;
 use crate::functions::{min_max_total_order, scalar_subquery};
 use crate::restore_schema;
+use crate::traversal::{PlanTraversal, TreeTraversal};
 use crate::workarounds::correlated_aggregates;
 use crate::workarounds::decorrelation::{DuplicateRows, lift_predicates, project};
 
@@ -51,7 +52,7 @@ pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         }
         node @ LogicalPlan::Projection(_) => {
             let name_preserver = NamePreserver::new(&node);
-            node.map_expressions(|expr| {
+            node.map_expressions_dyn(|expr| {
                 let saved_name = name_preserver.save(&expr);
                 let expr = rewrite_correlated_aggregates(expr)?.transform_data(|expr| {
                     expr.transform_up(|e| subquery_to_value(e, &schema, /* rewrite_exists */ true))
@@ -163,7 +164,7 @@ fn move_subqueries_into_input(node: &LogicalPlan) -> Result<Transformed<LogicalP
 
 fn has_subquery(node: &LogicalPlan) -> Result<bool> {
     let mut found = false;
-    node.apply_expressions(|expr| {
+    node.apply_expressions_dyn(|expr| {
         found |= contains_subquery(expr);
         Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;

@@ -7,7 +7,7 @@
 //! a BIGINT, and reads every other numeric type, and everything in TRY_CAST, as nanoseconds (unreported).
 
 use arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::functions::math::round;
 use datafusion::logical_expr::expr::{Between, BinaryExpr, InList};
@@ -15,6 +15,7 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable, TryCast, cast, lit, tr
 
 use super::intervals::is_comparison;
 use crate::functions::time_in_range::time_in_range;
+use crate::traversal::TreeTraversal;
 
 /// Rewrites the comparisons in `expr` so that they accept dates and timestamps of any year.
 pub(super) fn rewrite_comparisons(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {

@@ -1,19 +1,20 @@
 //! Rejects volatile functions, and functions that depend on the build or the file layout.
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
 
 use super::reject;
 use crate::python::is_python_call;
+use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Functions whose result depends on the file layout or the build.
 const ENVIRONMENT_FUNCTIONS: [&str; 3] = ["input_file_name", "file_row_index", "version"];
 
 /// Returns an error if the plan or a subquery calls a function whose result does not depend only on its arguments.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| expr.apply(|expr| check_node(expr, node)))?;
+    plan.apply_with_subqueries_dyn(|node| {
+        node.apply_expressions_dyn(|expr| expr.apply(|expr| check_node(expr, node)))?;
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(())

@@ -11,7 +11,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, TableReference};
 use datafusion::logical_expr::utils::{merge_schema, split_conjunction};
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, Join, JoinType, LogicalPlan, Operator};
@@ -21,6 +21,7 @@ use super::predicates::unmark;
 use crate::bundle_schema::bundle_members;
 use crate::python::{is_python_call, is_python_table};
 use crate::relations::{asof, sample};
+use crate::traversal::TreeTraversal;
 
 /// Indices into [`ColumnLineage::origins`].
 pub(super) type OriginSet = BTreeSet<usize>;

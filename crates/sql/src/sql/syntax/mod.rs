@@ -53,6 +53,7 @@ use self::from_columns::{FromClauseColumns, is_wildcard_table};
 use super::catalog::QueryScope;
 use super::message;
 use crate::relations::{join_groups, multiset};
+use crate::traversal::PlanTraversal;
 use crate::walk::walk;
 use columns::ColumnResolver;
 use copies::{CopyBudget, to_control_flow};
@@ -77,7 +78,7 @@ pub(super) fn rewrite(statement: &mut ast::Statement, scope: &QueryScope, path: 
 /// Returns an error for an outer join whose USING could not be rewritten because its columns depend on the outer query.
 pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let mut has_unresolved_using = false;
-    let traversal = plan.apply_with_subqueries(|node| {
+    let traversal = plan.apply_with_subqueries_dyn(|node| {
         has_unresolved_using |= matches!(node, LogicalPlan::Join(join)
             if join.join_constraint == JoinConstraint::Using && join.join_type.is_outer());
         Ok(if has_unresolved_using { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
