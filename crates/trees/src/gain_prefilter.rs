@@ -85,11 +85,14 @@ impl GainPrefilter {
     #[inline]
     pub fn find_candidates(&self, simd_level: SimdLevel, bin_sums: &[u64], missing_bin: usize) -> Option<Range<usize>> {
         let test = |extra_left| {
-            simd_level.run(PrefilterKernel {
-                filter: self,
-                bin_sums: &bin_sums[..missing_bin.next_multiple_of(32).min(bin_sums.len())],
-                extra_left,
-            })
+            let bin_sums = &bin_sums[..missing_bin.next_multiple_of(32).min(bin_sums.len())];
+            let kernel = PrefilterKernel { filter: self, bin_sums, extra_left };
+            #[cfg(target_arch = "x86_64")]
+            if simd_level.has_avx512() && bin_sums.len().is_multiple_of(16) {
+                // SAFETY: a `SimdLevel` is only constructed after its CPU features were detected.
+                return unsafe { kernel.run_avx512() };
+            }
+            simd_level.run(kernel)
         };
         // Try missing values on the right and then, if there are any, on the left.
         let missing_right = test(0);
@@ -114,11 +117,6 @@ impl SimdKernel for PrefilterKernel<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) -> Self::Output {
-        #[cfg(target_arch = "x86_64")]
-        if V::WIDTH == 8 && self.bin_sums.len().is_multiple_of(16) {
-            // SAFETY: only AVX-512 has this width, and a kernel receives `V` only after its instructions were detected.
-            return unsafe { self.run_avx512() };
-        }
         let total = self.filter.total.map(|sum| sum as i32);
         let min_hessian = self.filter.min_hessian as i32;
         let mut buffer = [MaybeUninit::<u64>::uninit(); CELLS_PER_FEATURE];
@@ -148,7 +146,7 @@ impl SimdKernel for PrefilterKernel<'_> {
 #[cfg(target_arch = "x86_64")]
 impl PrefilterKernel<'_> {
     /// Tests 16 thresholds at a time, and computes their prefix sums in registers.
-    #[target_feature(enable = "avx512f")]
+    #[target_feature(enable = "avx512f,avx512vl,avx512dq,avx512bw")]
     #[inline]
     fn run_avx512(self) -> Option<Range<usize>> {
         use std::arch::x86_64::*;
