@@ -180,7 +180,7 @@ impl<A: ElementwisePartial> DistributedAlgorithm for OneVsRest<A> {
         let mut mean_contributions = vec![0.0; self.schema.classes.len() * features];
         for (class, state, _) in state {
             let fit: FitResult = serde_json::to_value(self.binary.finish(state)?)
-                .and_then(serde_json::from_value)
+                .and_then(|fit| FitResult::deserialize(&fit))
                 .map_err(|error| LearnError::Data(format!("cannot read a binary classifier: {error}")))?;
             fit.warnings.into_iter().for_each(|warning| warnings.entry(warning).or_default().push(&self.schema.classes[class]));
             add_scaled(&mut mean_contributions[class * features..], 1.0, &fit.mean_contributions);

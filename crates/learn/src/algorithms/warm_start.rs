@@ -3,6 +3,7 @@
 //! In a job file, the `warm_start` parameter is a model reference. It is replaced by the model itself before the
 //! program is built. The first new tree corrects that model's scores, and the new trees are appended to its trees.
 
+use serde::Deserialize;
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::shard::EncodedSchema;
@@ -41,8 +42,7 @@ pub(super) fn parse_initial_model(
         }
         _ => {}
     }
-    let model: Model =
-        serde_json::from_value(value.clone()).map_err(|e| warm_start_error(format!("the earlier model is corrupt: {e}")))?;
+    let model = Model::deserialize(value).map_err(|e| warm_start_error(format!("the earlier model is corrupt: {e}")))?;
     let Model::Trees(model) = model else { return Err(warm_start_error("the earlier model is not a tree model")) };
     model.check(schema)?;
     if (model.task, model.link) != (objective.task(), objective.link()) {
