@@ -12,7 +12,7 @@ use serde::Serialize;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, record_format};
 use sheaf_registry::models::{ModelRecord, ModelRegistry, rollback_stack, version_file};
 use sheaf_registry::observation;
-use sheaf_registry::versioned::{VersionedRecord, read_versioned};
+use sheaf_registry::versioned::VersionedRecord;
 use sheaf_requests::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, UPLOADS_DIR, check_id};
 use sheaf_requests::trigger::JobTemplate;
 use sheaf_storage::gc_roots::{GC_MARKER_DIR, GC_MARKER_VALIDITY, JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
@@ -242,7 +242,7 @@ impl GarbageCollector<'_> {
         let (directory, mut protected) = (format!("models/{name}"), self.protected_versions(name).await?);
         let (mut removed_exports, mut exports) = (Vec::new(), BTreeSet::new());
         for (rank, version) in self.registry.versions(name).await?.into_iter().rev().enumerate() {
-            let Some(record) = read_versioned::<ModelRecord>(self.store, &version_file(name, version)).await? else { continue };
+            let Some(record) = ModelRecord::read(self.store, &version_file(name, version)).await? else { continue };
             let is_old = self.policy.versions.is_some_and(|max_versions| rank >= max_versions.max(1));
             let file = files.iter().find(|file| format!("{directory}/{}", file.name) == version_file(name, version));
             // Remove an old version unless it is protected or in use. The aliases are read before and after the

@@ -109,7 +109,8 @@ pub async fn render_card(target: &CommandTarget, reference: &str) -> Result<(Str
 async fn detailed_manifest(target: &CommandTarget, record: &ModelRecord) -> Result<Value, CommandError> {
     let mut manifest = manifest(record)?;
     if let Some(document) = &record.training_profile {
-        let mut profile: TrainingProfile = target.fetch_documents(record, [document]).await?.documents().get(document).await?;
+        let documents = target.fetch_documents(record, [document]).await?.documents();
+        let mut profile = TrainingProfile::load(&documents, document).await?;
         // Omit the distributions from the manifest.
         profile.columns.iter_mut().chain(&mut profile.predictions).for_each(|column| column.histogram = None);
         manifest["profile"] = json!(profile);

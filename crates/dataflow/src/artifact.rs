@@ -129,13 +129,20 @@ impl ModelArtifact {
         document: &str,
         sha256: &str,
     ) -> Result<Self, ExecutionError> {
-        let bytes = documents.get_bytes(document).await?;
+        let artifact = Self::decode(&documents.get_bytes(document).await?, document, sha256)?;
+        artifact.model.kind().attach_blob_store(&crate::blobs::open_model_parts(documents, user_code));
+        Ok(artifact)
+    }
+
+    /// Parses and verifies an artifact. In an `async fn`, the deserializer would be compiled by each crate that awaits it.
+    #[inline(never)]
+    fn decode(bytes: &[u8], document: &str, sha256: &str) -> Result<Self, ExecutionError> {
         let parse_error =
             |e: serde_json::Error| ExecutionError::internal(format!("failed to parse the model in document {document}: {e}"));
-        let FormatHeader { format_version } = serde_json::from_slice(&bytes).map_err(parse_error)?;
+        let FormatHeader { format_version } = serde_json::from_slice(bytes).map_err(parse_error)?;
         let mut legacy_hash = None;
         if format_version == 1 {
-            let json: serde_json::Value = serde_json::from_slice(&bytes).map_err(parse_error)?;
+            let json: serde_json::Value = serde_json::from_slice(bytes).map_err(parse_error)?;
             legacy_hash = Some(canonical_json::hash(&json).map_err(parse_error)?);
         } else if format_version != FORMAT_VERSION {
             return Err(ExecutionError::internal(format!(
@@ -143,14 +150,13 @@ impl ModelArtifact {
                  {FORMAT_VERSION}; upgrade Sheaf"
             )));
         }
-        let artifact = ModelArtifact { legacy_hash, ..serde_json::from_slice(&bytes).map_err(parse_error)? };
+        let artifact = ModelArtifact { legacy_hash, ..serde_json::from_slice(bytes).map_err(parse_error)? };
         let actual_hash = artifact.sha256()?;
         if actual_hash != sha256 {
             return Err(ExecutionError::internal(format!(
                 "the model is corrupt: its hash is {actual_hash}, but its record expects {sha256}"
             )));
         }
-        artifact.model.kind().attach_blob_store(&crate::blobs::open_model_parts(documents, user_code));
         Ok(artifact)
     }
 }

@@ -473,5 +473,5 @@ pub fn profiling_job(
     params: BTreeMap<String, sheaf_table_spec::JobParam>,
 ) -> Result<Job, DataError> {
     let job = json!({"version": 1, "name": "profile", "tables": tables, "prepare": prepare, "params": params});
-    serde_json::from_value(job).map_err(|e| DataError::internal("profile", e))
+    Job::from_json(job.to_string().as_bytes()).map_err(|e| DataError::internal("profile", e))
 }

@@ -336,6 +336,12 @@ pub struct WriteSpec {
 }
 
 impl Job {
+    /// Deserializes a stored job without validating it. Other crates call this instead of compiling the deserializer again.
+    #[inline(never)]
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
+
     /// Creates an empty job with the given name.
     pub fn named(name: impl Into<String>) -> Self {
         Self {

@@ -14,6 +14,7 @@ mod paging;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::{DiagnosticCode, ExecutionError, ExitReason};
 use sheaf_formats::read_options::{self, TableReadOptions};
@@ -94,6 +95,12 @@ pub struct ModelRecord {
 }
 
 impl ModelRecord {
+    /// Reads the record in `file`, if it exists. The future is boxed so that only this crate compiles the deserializer.
+    #[inline(never)]
+    pub fn read<'a>(store: &'a JsonStore, file: &'a str) -> BoxFuture<'a, Result<Option<Self>, ExecutionError>> {
+        Box::pin(read_versioned(store, file))
+    }
+
     /// Returns an immutable reference to the model: `NAME@VERSION`, or its job ID if it is not published.
     pub fn pinned_reference(&self) -> String {
         ModelId::from_record(&self.job_id, self).pinned_reference()
@@ -253,7 +260,7 @@ impl ModelRegistry {
             }
             // The version exists. It is ours if an earlier attempt crashed or the store responded late. Otherwise
             // another job took it.
-            let existing: Option<ModelRecord> = read_versioned(&self.store, &version_file(name, version)).await?;
+            let existing = ModelRecord::read(&self.store, &version_file(name, version)).await?;
             if let Some(existing) =
                 existing.filter(|existing| existing.job_id == record.job_id || existing.is_equivalent_to(&record))
             {
@@ -266,7 +273,7 @@ impl ModelRegistry {
     /// Returns the newest of `versions` that is equivalent to `record`.
     async fn find_equivalent(&self, name: &str, versions: &[u32], record: &ModelRecord) -> Option<ModelRecord> {
         for version in versions.iter().rev() {
-            match read_versioned::<ModelRecord>(&self.store, &version_file(name, *version)).await {
+            match ModelRecord::read(&self.store, &version_file(name, *version)).await {
                 Ok(Some(existing)) if existing.is_equivalent_to(record) => return Some(existing),
                 Ok(_) => {}
                 Err(error) => {
@@ -310,7 +317,7 @@ impl ModelRegistry {
         let mut records = Vec::new();
         for name in self.names().await? {
             for version in self.versions(&name).await? {
-                records.extend(read_versioned(&self.store, &version_file(&name, version)).await?);
+                records.extend(ModelRecord::read(&self.store, &version_file(&name, version)).await?);
             }
         }
         Ok(records)
@@ -320,7 +327,7 @@ impl ModelRegistry {
     pub async fn resolve(&self, reference: &str) -> Result<ModelRecord, RegistryError> {
         let Some(version) = self.resolve_version(reference).await? else { return self.resolve_job_id(reference).await };
         let name = model_name(reference);
-        if let Some(record) = read_versioned(&self.store, &version_file(name, version)).await? {
+        if let Some(record) = ModelRecord::read(&self.store, &version_file(name, version)).await? {
             return Ok(record);
         }
         Err(RegistryError::NotFound(format!(
@@ -353,7 +360,7 @@ impl ModelRegistry {
     }
 
     async fn resolve_job_id(&self, reference: &str) -> Result<ModelRecord, RegistryError> {
-        if let Some(record) = read_versioned(&self.store, &format!("jobs/{reference}/model.json")).await? {
+        if let Some(record) = ModelRecord::read(&self.store, &format!("jobs/{reference}/model.json")).await? {
             return Ok(record);
         }
         let names = self.names().await?;

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::ExecutionError;
 use sheaf_storage::json_store::JsonStore;
@@ -160,8 +161,9 @@ impl<'a> ObservationLog<'a> {
     }
 
     /// Returns the observation with this number, or `None` if it does not exist or was garbage collected.
-    pub async fn get(&self, number: u64) -> Result<Option<MonitoringObservation>, ExecutionError> {
-        read_versioned(self.store, &self.observation_file(number)).await
+    #[inline(never)]
+    pub fn get(&self, number: u64) -> BoxFuture<'_, Result<Option<MonitoringObservation>, ExecutionError>> {
+        Box::pin(async move { read_versioned(self.store, &self.observation_file(number)).await })
     }
 
     /// Returns the latest `limit` observations, oldest first.

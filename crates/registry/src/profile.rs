@@ -3,9 +3,11 @@
 //!
 //! The profile is a separate document, and is not part of the model hash.
 
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use sheaf_errors::record_format;
+use sheaf_errors::{ExecutionError, record_format};
 use sheaf_statistics::profile::{ColumnProfile, PROBABILITIES};
+use sheaf_storage::documents::DocumentStore;
 
 /// The version of the document format.
 pub const FORMAT: u32 = 1;
@@ -39,5 +41,11 @@ impl TrainingProfile {
     /// Creates a profile in the current format.
     pub fn new(columns: Vec<ColumnProfile>, predictions: Vec<ColumnProfile>) -> Self {
         Self { format: FORMAT, probabilities: PROBABILITIES.to_vec(), columns, predictions }
+    }
+
+    /// Loads the profile stored as `document`. The future is boxed so that only this crate compiles the deserializer.
+    #[inline(never)]
+    pub fn load<'a>(documents: &'a DocumentStore, document: &'a str) -> BoxFuture<'a, Result<Self, ExecutionError>> {
+        Box::pin(documents.get(document))
     }
 }

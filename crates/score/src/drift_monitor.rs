@@ -56,7 +56,7 @@ impl DriftMonitor {
                  which works for any model",
             )
         })?;
-        let profile: TrainingProfile = registry.documents().get(profile).await?;
+        let profile = TrainingProfile::load(&registry.documents(), profile).await?;
         let monitor = monitor.cloned().unwrap_or_default().with_default_thresholds();
         let is_monitored_input = |column: &&ColumnProfile| {
             artifact.pipeline.inputs.iter().any(|(name, type_name)| *name == column.name && is_monitored_type(type_name))

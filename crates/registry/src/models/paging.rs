@@ -1,7 +1,6 @@
 //! Paged listing of model versions, which reads only the records that it returns.
 
 use super::{ModelRecord, ModelRegistry, RegistryError, version_file};
-use crate::versioned::read_versioned;
 
 impl ModelRegistry {
     /// Returns the newest `limit` versions below `below` of one model or of every model, sorted by name and version.
@@ -20,7 +19,7 @@ impl ModelRegistry {
             let mut versions = self.versions(&name).await?;
             versions.retain(|version| below.is_none_or(|below| *version < below));
             for version in versions.split_off(versions.len().saturating_sub(limit)) {
-                records.extend(read_versioned::<ModelRecord>(&self.store, &version_file(&name, version)).await?);
+                records.extend(ModelRecord::read(&self.store, &version_file(&name, version)).await?);
             }
         }
         Ok(records)
