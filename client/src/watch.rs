@@ -269,7 +269,7 @@ fn parse_outcome(end: v1::JobEnded) -> Result<WatchOutcome, CommandError> {
     let result = match end.result.as_str() {
         "" => None,
         text => Some(
-            serde_json::from_str(text)
+            serde_json::from_slice(text.as_bytes())
                 .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to parse the job result: {e}")))?,
         ),
     };

@@ -52,7 +52,7 @@ pub(crate) fn to_json<T: Serialize>(value: &T) -> Result<String, Status> {
 
 /// Parses a field of a request that holds JSON.
 pub(crate) fn parse_json<T: DeserializeOwned>(text: &str, field: &str) -> Result<T, Status> {
-    serde_json::from_str(text).map_err(|e| Status::invalid_argument(format!("malformed {field}: {e}")))
+    serde_json::from_slice(text.as_bytes()).map_err(|e| Status::invalid_argument(format!("malformed {field}: {e}")))
 }
 
 /// Serializes a job's result for clients, adding the store location so that they can find the model.

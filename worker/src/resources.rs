@@ -48,8 +48,8 @@ pub struct WorkerResources {
 impl WorkerResources {
     /// Returns the resources of a stage that may run Python code in a scope, given as JSON, until it is closed.
     pub(crate) fn with_user_code(&self, scope: &str, closed: CancellationToken) -> Result<Self, ExecutionError> {
-        let scope: UserCodeScope =
-            serde_json::from_str(scope).map_err(|e| ExecutionError::internal(format!("parse the scope of the stage: {e}")))?;
+        let scope: UserCodeScope = serde_json::from_slice(scope.as_bytes())
+            .map_err(|e| ExecutionError::internal(format!("parse the scope of the stage: {e}")))?;
         let pool = self.python.open_pool(scope.job.as_deref().unwrap_or_default(), self.threads)?;
         let host = Arc::new(StageCalls { host: self.python.clone(), closed });
         let user_code = UserCodeRunner { host: Some(host), scope: Arc::new(scope) };

@@ -267,7 +267,7 @@ fn parse_json_field<T: DeserializeOwned>(text: &str, job: &str) -> Result<Option
     if text.is_empty() {
         return Ok(None);
     }
-    let value = serde_json::from_str(text);
+    let value = serde_json::from_slice(text.as_bytes());
     value.map(Some).map_err(|e| {
         CommandError::new(ExitReason::Failed, format!("failed to parse the coordinator's response for job {job}: {e}"))
     })

@@ -46,10 +46,10 @@ impl ModelStatement {
     /// Returns `None` for an ordinary query.
     pub fn parse(request: &v1::RunQueryRequest, quiet: bool) -> Result<Option<Self>, CommandError> {
         let mut base = Job::named("statement");
-        base.tables = serde_json::from_str(&request.tables).map_err(ExecutionError::internal)?;
-        base.params = serde_json::from_str(&request.params).map_err(ExecutionError::internal)?;
-        base.functions = serde_json::from_str(&request.functions).map_err(ExecutionError::internal)?;
-        base.python = serde_json::from_str(&request.python).map_err(ExecutionError::internal)?;
+        base.tables = serde_json::from_slice(request.tables.as_bytes()).map_err(ExecutionError::internal)?;
+        base.params = serde_json::from_slice(request.params.as_bytes()).map_err(ExecutionError::internal)?;
+        base.functions = serde_json::from_slice(request.functions.as_bytes()).map_err(ExecutionError::internal)?;
+        base.python = serde_json::from_slice(request.python.as_bytes()).map_err(ExecutionError::internal)?;
         let sql = SqlQuery::decode(&request.sql);
         let creation = CreateModel::parse(&sql, &base.params).map_err(statement_error)?;
         if creation.is_none() && ReportCall::find_last(&sql, &base.params).map_err(statement_error)?.is_none() {

@@ -25,7 +25,7 @@ pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandErr
     let connection = resolve_connection(&request_args.connect)?;
     let mut client = TriggerServiceClient::new(connect_channel(&connection).await?).max_decoding_message_size(MAX_MESSAGE_BYTES);
     // The protocol's `standing` field holds the status of a trigger as JSON.
-    let parse_status = |text: &String| serde_json::from_str::<TriggerStatus>(text).map_err(ExecutionError::internal);
+    let parse_status = |text: &String| serde_json::from_slice::<TriggerStatus>(text.as_bytes()).map_err(ExecutionError::internal);
     let mut statuses = async || -> Result<Vec<TriggerStatus>, CommandError> {
         Ok(client
             .list_triggers(v1::ListTriggersRequest {})

@@ -108,7 +108,7 @@ pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, s
 /// Renders the time breakdown of a job that has no result yet. Timings that cannot be parsed are omitted.
 fn partial_timings(job: &v1::JobSummary, style: &OutputStyle) -> String {
     // The protocol's `work` field holds the timings of each phase as JSON.
-    let timings: Vec<PhaseTiming> = serde_json::from_str(&job.work).unwrap_or_default();
+    let timings: Vec<PhaseTiming> = serde_json::from_slice(job.work.as_bytes()).unwrap_or_default();
     let text = render_timing(&timings, style);
     if text.is_empty() { text } else { format!("\n{}\n{text}", style.bold("Time breakdown")) }
 }

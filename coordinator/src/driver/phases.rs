@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use serde::de::DeserializeOwned;
 use sheaf_cluster::stage::StagePlan;
 use sheaf_dataflow::pipeline::FitRequest;
+use sheaf_dataflow::plan::preparation::{CountOutcome, apply_counts};
 use sheaf_dataflow::plan::{MATERIALIZED_SPLIT_WARNING, without_nested_training_types};
 use sheaf_dataflow::stage_spec::{StageSpecification, decode_outputs};
 use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::{CountOutcome, DatasetPlan, RequiredPass};
+use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
 use sheaf_dataset::query::QueryProgress;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job::Job;
@@ -81,14 +82,15 @@ pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: 
     let source = planned.dataset.clone();
     let dataset = match planned.required_pass {
         RequiredPass::NotNeeded => source,
-        RequiredPass::Materialize => materialize(driver, source).await?,
         RequiredPass::Query => run_prepare_query(driver, planned, None).await?,
         RequiredPass::Count => {
             // Count the rows that pass the filter, with one task per row group.
             let plan = StagePlan::tasks(source.unit_count());
             let finished_stage =
                 driver.run_next_stage(plan, StageSpecification::Count { dataset: source }, /* use_checkpoints */ false).await?;
-            match planned.apply_counts(task_outputs(&finished_stage)?) {
+            let (outcome, log_line) = apply_counts(planned, task_outputs(&finished_stage)?);
+            driver.log(None, log_line);
+            match outcome {
                 CountOutcome::Ready(dataset) => dataset,
                 CountOutcome::Query(fallback) => Box::pin(run_prepare_query(driver, &fallback, None)).await?,
                 // An empty dataset needs no materialization. It is valid for checks and monitoring.
@@ -221,7 +223,8 @@ pub fn task_outputs<T: DeserializeOwned>(stage: &FinishedStage) -> Result<Vec<T>
     outputs
         .into_iter()
         .map(|o| {
-            serde_json::from_str(&o.output).map_err(|e| ExecutionError::internal(format!("read output of task {}: {e}", o.task)))
+            serde_json::from_slice(o.output.as_bytes())
+                .map_err(|e| ExecutionError::internal(format!("read output of task {}: {e}", o.task)))
         })
         .collect()
 }

@@ -132,8 +132,8 @@ impl JobServiceImpl {
         let caller = Caller::from_request(&request)?;
         let request = request.into_inner();
         caller.require(tenancy::resolve_namespace(&request.namespace), NamespaceRole::Editor)?;
-        let job_request =
-            serde_json::from_str(&request.order).map_err(|e| Status::invalid_argument(format!("malformed job request: {e}")))?;
+        let job_request = serde_json::from_slice(request.order.as_bytes())
+            .map_err(|e| Status::invalid_argument(format!("malformed job request: {e}")))?;
         let deadline_ms = (request.deadline_ms > 0).then_some(request.deadline_ms);
         let options = SubmitOptions::new(request.idempotency_key, request.namespace, request.priority, deadline_ms)?;
         let spec = AcceptedJobSpec::unvalidated(job_request, caller.name());

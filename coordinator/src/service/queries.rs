@@ -163,7 +163,7 @@ fn parse_json<T: DeserializeOwned + Default>(field: &str, text: &str) -> Result<
     if text.is_empty() {
         return Ok(T::default());
     }
-    serde_json::from_str(text).map_err(|e| Status::invalid_argument(format!("malformed {field}: {e}")))
+    serde_json::from_slice(text.as_bytes()).map_err(|e| Status::invalid_argument(format!("malformed {field}: {e}")))
 }
 
 /// Runs a query until it completes, the client disconnects, it is cancelled, the caller loses access, or the term

@@ -31,9 +31,9 @@ impl TriggerService for TriggerServiceImpl {
         let caller = Caller::from_request(&request)?;
         tenancy::require_any_role(&caller)?;
         let malformed = |e| Status::invalid_argument(format!("malformed trigger: {e}"));
-        let trigger: JobTrigger = serde_json::from_str(&request.get_ref().trigger).map_err(malformed)?;
+        let trigger: JobTrigger = serde_json::from_slice(request.get_ref().trigger.as_bytes()).map_err(malformed)?;
         caller.require(tenancy::resolve_namespace(&trigger.namespace), NamespaceRole::Editor)?;
-        let template = serde_json::from_str(&request.get_ref().template).map_err(malformed)?;
+        let template = serde_json::from_slice(request.get_ref().template.as_bytes()).map_err(malformed)?;
         let (triggers, request_key) = (Arc::clone(&self.0), read_request_key(&request, &caller)?);
         let user = caller.name().to_owned();
         let put = async {

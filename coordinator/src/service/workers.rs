@@ -401,7 +401,7 @@ fn decode_loop_progress(worker: WorkerId, progress: v1::LoopProgress) -> Result<
     let DecodedStage(stage) = progress.stage.try_into()?;
     let DecodedToken(token) = progress.token.try_into()?;
     let reports = postcard::from_bytes(&progress.reports).map_err(|_| MissingFieldError("valid reports of a step loop"))?;
-    let error = (!progress.error.is_empty()).then(|| serde_json::from_str(&progress.error)).transpose();
+    let error = (!progress.error.is_empty()).then(|| serde_json::from_slice(progress.error.as_bytes())).transpose();
     let error = error.map_err(|_| MissingFieldError("a valid error of a step loop"))?;
     let worker_times = progress.spent.unwrap_or_default();
     Ok(LoopProgress {

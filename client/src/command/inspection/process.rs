@@ -27,7 +27,7 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn run_task() -> Result<ExitReason, CommandError> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).map_err(ExecutionError::internal)?;
-    let input: InspectionProcessInput = serde_json::from_str(&line).map_err(ExecutionError::internal)?;
+    let input: InspectionProcessInput = serde_json::from_slice(line.as_bytes()).map_err(ExecutionError::internal)?;
     start_watchdogs(input.memory_bytes).map_err(ExecutionError::internal)?;
     let outcome = run_in_sandbox(input).await.or_else(|error| wire::encode_header(Err(&error)))?;
     let mut stdout = std::io::stdout();

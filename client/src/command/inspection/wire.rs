@@ -30,7 +30,7 @@ pub(super) fn encode_request(request: InspectionRequest, style: OutputStyle) -> 
 pub(super) fn decode_request(text: &str) -> Result<(InspectionRequest, OutputStyle), CommandError> {
     let malformed =
         |e| CommandError::usage(format!("a worker could not parse the request: {e}; use the same release as the cluster"));
-    serde_json::from_str(text).map(|StyledRequest { request, style }| (request, style)).map_err(malformed)
+    serde_json::from_slice(text.as_bytes()).map(|StyledRequest { request, style }| (request, style)).map_err(malformed)
 }
 
 /// Encodes a report. Its rows are computed as they are encoded, which can fail.

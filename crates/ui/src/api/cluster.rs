@@ -94,7 +94,7 @@ pub async fn list_triggers(backend: &DataBackend) -> ApiResult<Value> {
     let mut client = TriggerServiceClient::new(backend.channel()?).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let mut triggers = Vec::new();
     for text in client.list_triggers(v1::ListTriggersRequest {}).await?.into_inner().standing {
-        let TriggerStatus { trigger, created_by, next_ms, error, firings } = serde_json::from_str(&text)?;
+        let TriggerStatus { trigger, created_by, next_ms, error, firings } = serde_json::from_slice(text.as_bytes())?;
         let last = firings.iter().max_by_key(|firing| firing.number);
         let message = error.as_ref().or(last.map(|firing| &firing.message));
         triggers.push(json!({

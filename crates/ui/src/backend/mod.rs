@@ -64,7 +64,7 @@ impl DataBackend {
             return store.search_jobs(search).await;
         }
         let request = v1::SearchJobsRequest { search: serde_json::to_string(search)? };
-        Ok(serde_json::from_str(&self.job_client()?.search_jobs(request).await?.into_inner().page)?)
+        Ok(serde_json::from_slice(self.job_client()?.search_jobs(request).await?.into_inner().page.as_bytes())?)
     }
 
     pub async fn read_job(&self, job: &str) -> ApiResult<JobDetails> {
@@ -73,9 +73,9 @@ impl DataBackend {
         }
         let response = self.job_client()?.get_job_activity(v1::GetJobActivityRequest { job: job.to_owned() }).await?.into_inner();
         Ok(JobDetails {
-            activity: serde_json::from_str(&response.activity)?,
-            settings: serde_json::from_str(&response.settings)?,
-            result: serde_json::from_str(&response.result)?,
+            activity: serde_json::from_slice(response.activity.as_bytes())?,
+            settings: serde_json::from_slice(response.settings.as_bytes())?,
+            result: serde_json::from_slice(response.result.as_bytes())?,
         })
     }
 

@@ -19,7 +19,7 @@ pub struct RegistryView {
 }
 
 fn parse_all<T: DeserializeOwned>(texts: &[String]) -> ApiResult<Vec<T>> {
-    texts.iter().map(|text| Ok(serde_json::from_str(text)?)).collect()
+    texts.iter().map(|text| Ok(serde_json::from_slice(text.as_bytes())?)).collect()
 }
 
 impl RegistryView {
@@ -36,7 +36,7 @@ impl RegistryView {
         let request = v1::ListModelsRequest { namespace, name, below_version, max_versions: Some(limit) };
         let (mut responses, mut records) = (self.client()?.list_models(request).await?.into_inner(), Vec::new());
         while let Some(response) = responses.message().await? {
-            records.push(serde_json::from_str(&response.record)?);
+            records.push(serde_json::from_slice(response.record.as_bytes())?);
         }
         Ok(records)
     }
@@ -46,7 +46,7 @@ impl RegistryView {
             return Ok(store.registry.resolve(&reference).await?);
         }
         let request = v1::GetModelRequest { namespace: self.namespace.clone(), reference };
-        Ok(serde_json::from_str(&self.client()?.get_model(request).await?.into_inner().record)?)
+        Ok(serde_json::from_slice(self.client()?.get_model(request).await?.into_inner().record.as_bytes())?)
     }
 
     /// Returns a model's aliases and, on request, their changes, oldest first.
