@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use sheaf_cluster::id::{FencingToken, StageId};
 use sheaf_dataflow::stage_spec::StageSpecification;
 use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
@@ -207,7 +208,7 @@ impl CommandDispatcher {
                 let (context, span) = (self.task_context(), stage_span(self.worker, &stage));
                 let header = PushHeader { worker: self.worker, stage, step: reduce.step, token };
                 let task = async move { stage_state.run_step(header.step, context.reduce(&header, &reduce, &stage_state)).await };
-                self.resources.network_runtime.spawn(task.instrument(span));
+                self.resources.network_runtime.spawn(task.instrument(span).boxed());
             }
             Command::Welcome(_) | Command::Leave(_) => anyhow::bail!("received an unexpected Welcome or Leave command"),
         }
@@ -228,14 +229,14 @@ impl CommandDispatcher {
                 Err(shard_fault) => context.handle_shard_failure(&stage, token, shard_fault).await,
             }
         });
-        self.resources.network_runtime.spawn(task.instrument(span));
+        self.resources.network_runtime.spawn(task.instrument(span).boxed());
     }
 
     fn spawn_compute(&self, request: ComputeRequest, stage_state: Arc<OpenStage>) {
         let context = self.task_context();
         let span = stage_span(self.worker, &request.stage);
         let task = async move { stage_state.run_step(request.step, context.compute(request, &stage_state)).await };
-        self.resources.network_runtime.spawn(task.instrument(span));
+        self.resources.network_runtime.spawn(task.instrument(span).boxed());
     }
 
     fn task_context(&self) -> CommandContext {

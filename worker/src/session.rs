@@ -8,6 +8,7 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use futures::FutureExt;
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::join_cluster_response::Command;
@@ -301,7 +302,7 @@ impl WorkerSession<'_> {
     fn start_query_drain(&mut self) {
         if self.query_drain.is_none() {
             let drain = self.queries.clone().drain(self.client.clone());
-            self.query_drain = Some(AbortOnDropHandle::new(tokio::spawn(drain)));
+            self.query_drain = Some(AbortOnDropHandle::new(tokio::spawn(drain.boxed())));
         }
     }
 
@@ -341,15 +342,15 @@ impl WorkerSession<'_> {
         let interval = Duration::from_millis(welcome.heartbeat_ms.max(10));
         let heartbeats =
             send_heartbeats(self.reports.clone(), self.resources.cache.clone(), self.resources.metrics.clone(), interval);
-        self.heartbeat = Some(AbortOnDropHandle::new(tokio::spawn(heartbeats)));
+        self.heartbeat = Some(AbortOnDropHandle::new(tokio::spawn(heartbeats.boxed())));
         let output = Arc::clone(&self.resources.python).forward_output(self.reports.clone());
-        self.python_output = Some(AbortOnDropHandle::new(tokio::spawn(output)));
+        self.python_output = Some(AbortOnDropHandle::new(tokio::spawn(output.boxed())));
         let executor =
             self.queries.clone().run_executor(*INSTANCE_ID, welcome.worker, self.client.clone(), self.leader.channel.clone());
-        self.query_executor = Some(AbortOnDropHandle::new(tokio::spawn(executor)));
+        self.query_executor = Some(AbortOnDropHandle::new(tokio::spawn(executor.boxed())));
         let inference =
             schema_tasks::serve(welcome.worker, self.options.name.clone(), self.data_client.clone(), self.resources.clone());
-        self.schema_inference = Some(AbortOnDropHandle::new(self.resources.network_runtime.spawn(inference)));
+        self.schema_inference = Some(AbortOnDropHandle::new(self.resources.network_runtime.spawn(inference.boxed())));
         let credentials = self.options.join.credentials.clone();
         self.dispatcher = Some(CommandDispatcher::new(
             welcome.worker,

@@ -191,7 +191,8 @@ fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<
 /// Runs an async command on a new runtime with `threads` worker threads.
 fn block_on_with_threads<T>(threads: usize, future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     let runtime = build_runtime(threads)?;
-    let result = runtime.block_on(future);
+    // With the future's type erased, Tokio's scheduler loop is not compiled again for each command.
+    let result = runtime.block_on(futures::FutureExt::boxed_local(future));
     // Do not let a blocked task, such as a read from standard input, delay the exit.
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     result

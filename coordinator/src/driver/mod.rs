@@ -309,6 +309,19 @@ impl JobDriver {
     /// Starts a phase. If a previous leader already finished it, returns its journaled result and moves on to the next
     /// phase.
     async fn enter_phase<T: DeserializeOwned>(&mut self, phase: &str, detail: &str) -> Result<Option<T>, ExecutionError> {
+        let Some(document) = self.start_phase(phase, detail).await? else { return Ok(None) };
+        let JournaledPhase { value, warnings, timings, seconds } = self.context.documents.get_record(&document).await?;
+        // Restore the warnings and timings that the phase produced when it ran.
+        for warning in warnings {
+            self.warn(warning);
+        }
+        self.timings.extend(timings);
+        self.leave_phase(seconds);
+        Ok(Some(value))
+    }
+
+    /// Reports the start of a phase. Returns the hash of its journaled result if it has one, and otherwise logs its start.
+    async fn start_phase(&mut self, phase: &str, detail: &str) -> Result<Option<String>, ExecutionError> {
         // Qualify the name when the phase works on other rows than the job's own.
         let phase = match self.dataset_role {
             DatasetRole::Prediction if phase != "score" => &format!("{phase} predictions"),
@@ -327,13 +340,7 @@ impl JobDriver {
         info!(detail, "phase started");
         self.emit(WatchEvent::PhaseStarted(v1::PhaseStarted { phase: phase.to_owned(), detail: detail.to_owned() }));
         if let Some(document) = self.journal.document(self.phase_number) {
-            let JournaledPhase { value, warnings: first_warning, timings, seconds } =
-                self.context.documents.get_record(document).await?;
-            // Restore the warnings and timings that the phase produced when it ran.
-            first_warning.into_iter().for_each(|warning: String| self.warn(warning));
-            self.timings.extend(timings);
-            self.leave_phase(seconds);
-            return Ok(Some(value));
+            return Ok(Some(document.clone()));
         }
         // The job may be stopped again, unless this is the phase whose commit a previous leader has decided.
         if self.commit_decision.as_ref().is_none_or(|decision| decision.phase != self.phase_number) {

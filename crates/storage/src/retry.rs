@@ -35,25 +35,29 @@ where
     // The first attempt does not count, because a large transfer may take longer than the deadline before it fails.
     let mut first_failure = None;
     loop {
-        match call().await {
-            Err(error)
-                if error.is_retryable()
-                    && backoff.attempts() + 1 < MAX_STORE_ATTEMPTS
-                    && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_DEADLINE =>
-            {
-                let delay = backoff.next_delay();
-                let is_shutdown = is_cancelled(&error);
-                let error = sheaf_errors::format_error_chain(&error);
-                if is_shutdown {
-                    debug!(%error, "store request cancelled by shutdown");
-                } else {
-                    warn!(code = %DiagnosticCode::StoreUnavailable, %error, tries = backoff.attempts(), pause_ms = delay.as_millis() as u64, "store request failed; retrying");
-                }
-                tokio::time::sleep(delay).await;
-            }
-            result => return result,
-        }
+        let error = match call().await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        let delay = plan_retry(error, &mut backoff, *first_failure.get_or_insert_with(Instant::now))?;
+        tokio::time::sleep(delay).await;
     }
+}
+
+/// Logs a failed attempt and returns the delay before the next one, or returns the error if there is none.
+fn plan_retry(error: DataError, backoff: &mut ExponentialBackoff, first_failure: Instant) -> Result<Duration, DataError> {
+    if !error.is_retryable() || backoff.attempts() + 1 >= MAX_STORE_ATTEMPTS || first_failure.elapsed() >= RETRY_DEADLINE {
+        return Err(error);
+    }
+    let delay = backoff.next_delay();
+    let is_shutdown = is_cancelled(&error);
+    let error = sheaf_errors::format_error_chain(&error);
+    if is_shutdown {
+        debug!(%error, "store request cancelled by shutdown");
+    } else {
+        warn!(code = %DiagnosticCode::StoreUnavailable, %error, tries = backoff.attempts(), pause_ms = delay.as_millis() as u64, "store request failed; retrying");
+    }
+    Ok(delay)
 }
 
 /// Returns whether the call was cancelled by runtime shutdown, which is the only thing that cancels store tasks.

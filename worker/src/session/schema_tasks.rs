@@ -76,7 +76,7 @@ async fn serve_stream(
                         Err(error) => v1::SchemaTaskResult { id, error: Some(format!("{error:#}")), ..Default::default() },
                     }));
                 };
-                running_tasks.insert(id, AbortOnDropHandle::new(tokio::spawn(inspection)));
+                running_tasks.insert(id, AbortOnDropHandle::new(tokio::spawn(inspection.boxed())));
             }
             Some(Command::Run(task)) => {
                 let (id, stores, slots, send) =
@@ -85,7 +85,7 @@ async fn serve_stream(
                     let _slot = slots.acquire().await;
                     send(Report::Finished(run_task(&stores, task).await));
                 };
-                running_tasks.insert(id, AbortOnDropHandle::new(resources.io_runtime.spawn(queued_task)));
+                running_tasks.insert(id, AbortOnDropHandle::new(resources.io_runtime.spawn(queued_task.boxed())));
             }
             Some(Command::Cancel(id)) => drop(running_tasks.remove(&id)),
             None => {}
