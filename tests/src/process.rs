@@ -1,11 +1,14 @@
 //! Subprocess helpers that run the binary under test and capture its output.
 
 use std::fs::File;
-use std::io::{Read as _, Seek as _};
+use std::io::{Read as _, Seek as _, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// The interval at which conditions are polled.
@@ -192,7 +195,7 @@ pub fn wait_for_output(child: Child) -> ProcessOutput {
         output
     });
     if waiting.recv_timeout(Duration::from_secs(120)).is_err() {
-        Command::new("kill").args(["-9", &pid.to_string()]).status().unwrap();
+        send_signal(pid, Signal::KILL);
         panic!("the process timed out and was killed after two minutes");
     }
     let output = waiter.join().unwrap();
@@ -214,6 +217,22 @@ pub fn wait_for<T>(description: &str, mut condition: impl FnMut() -> Option<T>) 
         assert!(began.elapsed() < Duration::from_secs(60), "timed out after a minute waiting for {description}");
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Returns the status and body of an HTTP GET, or `None` if the server is not listening.
+pub fn http_get(address: &str, path: &str) -> Option<(u16, String)> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let status = response.split(' ').nth(1)?.parse().ok()?;
+    Some((status, response.split_once("\r\n\r\n")?.1.to_owned()))
+}
+
+/// Sends a signal to a process, unless it has already exited.
+pub fn send_signal(pid: u32, signal: Signal) {
+    let result = kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), signal);
+    assert!(result.is_ok() || result == Err(Errno::SRCH), "failed to send {signal:?} to {pid}: {result:?}");
 }
 
 /// Returns whether a process is running. A zombie process is not.

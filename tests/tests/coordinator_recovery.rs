@@ -5,14 +5,14 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_errors::DiagnosticCode;
 use sheaf_tests::chaos::InjectedFault;
 use sheaf_tests::cluster::DEFAULT_TIMEOUT;
-use sheaf_tests::process::wait_for;
+use sheaf_tests::process::{send_signal, wait_for};
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
 fn program() -> &'static Path {
@@ -264,7 +264,7 @@ fn worker_without_a_coordinator_exits_on_sigterm() {
     wait_for("the worker to try", || {
         std::fs::read_to_string(&log).unwrap().contains("not connected to the coordinator").then_some(())
     });
-    Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap();
+    send_signal(child.id(), Signal::TERM);
     let outcome = sheaf_tests::process::wait_for_output(child);
     assert_eq!(outcome.code, 0, "{}", std::fs::read_to_string(&log).unwrap());
 }

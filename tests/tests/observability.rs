@@ -6,15 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget, connect};
 use sheaf_runtime::secret::ClusterSecret;
-use sheaf_tests::process::{run_to_completion, wait_for};
+use sheaf_tests::process::{http_get, run_to_completion, send_signal, wait_for};
 use sheaf_tests::{FEATURES, SheafRunner, job_text, write_parts};
 use tonic_health::ServingStatus;
 use tonic_health::pb::HealthCheckRequest;
@@ -38,9 +37,9 @@ impl Processes<'_> {
         self.running.push((name.to_owned(), command.spawn().unwrap()));
     }
 
-    fn signal(&mut self, name: &str, signal: &str) {
+    fn signal(&mut self, name: &str, signal: Signal) {
         let (_, child) = self.running.iter().find(|(candidate, _)| candidate == name).unwrap();
-        assert!(Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
+        send_signal(child.id(), signal);
     }
 
     /// Waits for a process and returns its exit code.
@@ -79,16 +78,6 @@ fn log_file(sheaf: &SheafRunner, name: &str) -> std::path::PathBuf {
 
 fn log(sheaf: &SheafRunner, name: &str) -> String {
     std::fs::read_to_string(log_file(sheaf, name)).unwrap_or_default()
-}
-
-/// Returns the status and body of an HTTP GET, or `None` if the server is not listening.
-fn http_get(address: &str, path: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    let status = response.split(' ').nth(1)?.parse().ok()?;
-    Some((status, response.split_once("\r\n\r\n")?.1.to_owned()))
 }
 
 fn metrics(address: &str) -> String {
@@ -213,7 +202,7 @@ fn metrics_readiness_and_logs_reflect_a_job() {
     check_metrics_are_documented(&metrics(admin), &metrics(admins[0]));
 
     // A worker that has lost its coordinator is live but not ready, and reports the reason.
-    processes.signal("coordinator", "-KILL");
+    processes.signal("coordinator", Signal::KILL);
     assert_eq!(processes.wait("coordinator"), None);
     for address in admins {
         let (_, why) = wait_for("a worker to notice", || http_get(address, "/readyz").filter(|(status, _)| *status == 503));
@@ -242,10 +231,10 @@ fn draining_processes_are_not_ready() {
     let (address, admins) = start(&mut processes, &["worker-1"]);
 
     // Suspend the coordinator, so that the worker cannot finish draining immediately.
-    processes.signal("coordinator", "-STOP");
-    processes.signal("worker-1", "-TERM");
+    processes.signal("coordinator", Signal::STOP);
+    processes.signal("worker-1", Signal::TERM);
     assert_draining(&admins[1], "the worker is draining");
-    processes.signal("coordinator", "-CONT");
+    processes.signal("coordinator", Signal::CONT);
     assert_eq!(processes.wait("worker-1"), Some(0));
 
     // An open health watch keeps the coordinator running while it waits for open calls to finish.
@@ -256,7 +245,7 @@ fn draining_processes_are_not_ready() {
         let mut watch = HealthClient::new(connect(&target).await.unwrap()).watch(request).await.unwrap().into_inner();
         let mut next_status = async || watch.message().await.unwrap().map(|response| response.status);
         assert_eq!(next_status().await, Some(ServingStatus::Serving as i32));
-        processes.signal("coordinator", "-TERM");
+        processes.signal("coordinator", Signal::TERM);
         assert_eq!(next_status().await, Some(ServingStatus::NotServing as i32));
         assert_draining(&admins[0], "the coordinator is stopping");
     });

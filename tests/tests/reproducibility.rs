@@ -5,11 +5,11 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
-use std::process::Command;
 
+use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_tests::matrix::shards_per_worker;
-use sheaf_tests::process::{is_running, wait_for, wait_for_output};
+use sheaf_tests::process::{is_running, send_signal, wait_for, wait_for_output};
 use sheaf_tests::{ClusterShape, ProcessOutput, SheafRunner, write_parts};
 
 const ROWS: usize = 6000;
@@ -213,7 +213,7 @@ fn a_worker_killed_while_training_changes_nothing() {
     let pids = wait_for("the worker processes", || std::fs::read_to_string(sheaf.folder().join("pids")).ok());
     let victim: u32 = pids.lines().nth(1).unwrap().parse().unwrap();
     wait_for("training", || std::fs::read_to_string(&log).unwrap().contains("train").then_some(()));
-    Command::new("kill").args(["-9", &victim.to_string()]).status().unwrap();
+    send_signal(victim, Signal::KILL);
     wait_for("the worker to exit", || (!is_running(victim)).then_some(()));
     let outcome = wait_for_output(child).succeeded();
     assert_eq!(hashes(&sheaf, "b", &outcome), plain);

@@ -8,13 +8,14 @@ mod visibility;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use rustix::process::Signal;
 use serde_json::{Value, json};
-use sheaf_tests::process::{ProcessOutput, run_to_completion, wait_for, wait_for_output};
+use sheaf_tests::process::{ProcessOutput, run_to_completion, send_signal, wait_for, wait_for_output};
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
 const CITIES: &str = "city;country;since\nbern;ch;1191-01-01\nlima;pe;1535-01-18\noslo;no;NA\n";
@@ -185,7 +186,7 @@ fn ctrl_c_stops_the_work() {
     let child = cluster.command(&["sql", &endless, "--table", "t=data/parts/"]);
     let child = { child }.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_for("the query to run", || (used() > before + 50).then_some(()));
-    Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
+    send_signal(child.id(), Signal::INT);
     assert_exit(&wait_for_output(child), 130, "interrupted; the query was cancelled");
     // Wait for a tenth of a second in which the cluster uses almost no CPU time.
     wait_for("the work to stop", || {

@@ -4,15 +4,16 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1;
 use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget};
 use sheaf_runtime::secret::ClusterSecret;
-use sheaf_tests::process::{ProcessOutput, run_to_completion, wait_for, wait_for_output};
+use sheaf_tests::process::{ProcessOutput, run_to_completion, send_signal, wait_for, wait_for_output};
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
 /// Returns a job over seven files that trains for at most `iterations` iterations.
@@ -57,10 +58,6 @@ fn start(cluster: &TestCluster, arguments: &[&str], log_file: &Path) -> Child {
     let mut command = cluster.command(arguments);
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(log_file).unwrap());
     command.spawn().unwrap()
-}
-
-fn signal(child: &Child, name: &str) {
-    Command::new("kill").args([name, &child.id().to_string()]).status().unwrap();
 }
 
 fn read_text(file: &Path) -> String {
@@ -183,7 +180,7 @@ fn jobs_can_be_detached_reattached_canceled_and_retried() {
     let log = cluster.folder().join("said.txt");
     let child = start(&cluster, &["submit", "endless.yaml", "--watch", "--key", "night"], &log);
     wait_for("the first phase", || read_text(&log).contains("prepare: done").then_some(()));
-    signal(&child, "-INT");
+    send_signal(child.id(), Signal::INT);
     assert_eq!(wait_for_output(child).code, 130, "{}", read_text(&log));
     let log = read_text(&log);
     let id = log.lines().next().unwrap().strip_prefix("job ").unwrap().to_owned();
@@ -402,7 +399,7 @@ fn one_user_of_one_machine_needs_no_settings() {
         assert_eq!(found, mode, "{path} has mode {found:03o}");
     }
     let secret = read_text(&sheaf.folder().join("state/secret"));
-    signal(&first.0, "-TERM");
+    send_signal(first.0.id(), Signal::TERM);
     assert_eq!(first.0.wait().unwrap().code(), Some(0), "{}", read_text(&sheaf.folder().join("coordinator.log")));
     assert_eq!(status().code, 5);
 

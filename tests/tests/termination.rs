@@ -5,9 +5,10 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
-use sheaf_tests::process::{is_running, wait_for, wait_for_output};
+use rustix::process::Signal;
+use sheaf_tests::process::{is_running, send_signal, wait_for, wait_for_output};
 use sheaf_tests::{FEATURES, NONLINEAR_FEATURES, ProcessOutput, SheafRunner, job_text, write_parts};
 
 /// Returns a job that takes many seconds, because paranoid workers reload the shards that they drop in every step.
@@ -64,7 +65,7 @@ fn interrupt_exits_with_130() {
     let sheaf = sheaf();
     let child = start(&sheaf, &[]);
     wait_for("the first phase", || read_log(&sheaf).contains("prepare: done").then_some(()));
-    Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
+    send_signal(child.id(), Signal::INT);
     let outcome = wait_for_output(child);
     assert_terminated(&sheaf, &outcome, 130, "interrupted");
 }
@@ -82,7 +83,7 @@ fn all_workers_are_killed_twice_and_the_model_is_the_same() {
     for _ in 0..2 {
         let killed = workers(&sheaf);
         for pid in &killed {
-            Command::new("kill").args(["-9", &pid.to_string()]).status().unwrap();
+            send_signal(*pid, Signal::KILL);
         }
         wait_for("other workers", || {
             let now = workers(&sheaf);
@@ -112,8 +113,8 @@ fn workers_end_with_the_run_that_started_them() {
     wait_for("the first phase", || read_log(&sheaf).contains("prepare: done").then_some(()));
     let left = workers(&sheaf);
     // A suspended worker cannot watch its parent, so the kernel has to kill it.
-    Command::new("kill").args(["-STOP", &left[0].to_string()]).status().unwrap();
-    Command::new("kill").args(["-9", &child.id().to_string()]).status().unwrap();
+    send_signal(left[0], Signal::STOP);
+    send_signal(child.id(), Signal::KILL);
     wait_for_output(child);
     wait_for("the workers to end", || left.iter().all(|pid| !is_running(*pid)).then_some(()));
 }
@@ -149,7 +150,7 @@ fn next_worker_removes_the_temporary_files_of_a_killed_one() {
     assert_eq!(left.len(), 2, "shards and sockets: {left:?}");
     let next = waiting_worker(&sheaf, &temporary);
     let now = scratch(&temporary);
-    Command::new("kill").args(["-TERM", &next.id().to_string()]).status().unwrap();
+    send_signal(next.id(), Signal::TERM);
     assert_eq!(wait_for_output(next).code, 0, "{}", read_log(&sheaf));
     assert_eq!(now.len(), 2, "{now:?}");
     assert!(left.iter().all(|folder| !now.contains(folder)), "{left:?} and then {now:?}");

@@ -6,6 +6,7 @@ use serde_json::Value;
 use sheaf_errors::DiagnosticCode;
 use sheaf_storage::timestamp::{format_rfc3339, now_ns};
 use sheaf_tests::cluster::DEFAULT_TIMEOUT;
+use sheaf_tests::process::http_get;
 use sheaf_tests::{TestCluster, TestRowGenerator, write_table};
 
 use super::{MockWebhook, cluster, job, split_args};
@@ -136,18 +137,14 @@ fn files_added_during_an_outage_fire_a_trigger_and_alerts_are_retried() {
         "{alert}"
     );
     cluster.wait_until("the drift metrics to be exported", |cluster| {
-        let page = sheaf_tests::doc_commands::shell_command(
-            cluster.folder(),
-            "curl -sf --noproxy 127.0.0.1 http://$(cat admin)/metrics",
-        )
-        .output()
-        .unwrap();
+        let address = std::fs::read_to_string(cluster.folder().join("admin")).ok()?;
+        let (_, page) = http_get(address.trim(), "/metrics")?;
         let wanted = [
             r#"sheaf_monitor_limits_broken{model="m"} 1"#,
             r#"{model="m",column="amount",metric="psi"}"#,
             r#"sheaf_alerts_total{outcome="sent"} 2"#,
         ];
-        wanted.iter().all(|line| String::from_utf8_lossy(&page.stdout).contains(line)).then_some(())
+        wanted.iter().all(|line| page.contains(line)).then_some(())
     });
     assert_eq!(cluster.list_jobs().len(), 2);
     // An active violation fires a new trigger, even though another version was monitored more recently.
