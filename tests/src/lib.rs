@@ -3,6 +3,7 @@
 //! | Modules | Purpose |
 //! |---|---|
 //! | `process`, `results`, `doc_commands`, `python` | Run the `sheaf` binary, documented commands and Python tools, and read their output |
+//! | `tools` | Skip the tests whose tools are missing |
 //! | `data`, `shop`, `mock_s3` | Generated test data and a mock S3 server |
 //! | `cluster`, `shapes` | Standalone clusters of real processes |
 //! | `chaos`, `evidence`, `matrix` | Fault injection, checks that a fault took effect, and the fault scenarios |
@@ -28,6 +29,7 @@ pub mod results;
 pub mod shapes;
 pub mod shop;
 pub mod simulation;
+pub mod tools;
 
 pub use cluster::{ClusterOptions, FollowedJob, GroupNetwork, TestCluster, WorkerLaunchOptions};
 pub use data::{FEATURES, NONLINEAR_FEATURES, TestRowGenerator, job_text, write_parts, write_table};

@@ -96,6 +96,9 @@ fn job_fails_with_the_reason_if_no_worker_has_access() {
 
 #[test]
 fn worker_without_the_data_mount_is_excluded_and_reported() {
+    if !SmallDisk::probe_or_skip() {
+        return;
+    }
     let mut cluster = cluster(1, 0);
     cluster.allow_warnings(&[DiagnosticCode::SchemaReadMoved]);
     let job = cluster.submit("job.yaml", &[]);

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::tools::probe_namespaces_or_skip;
+
 /// The error message for a machine on which the disk cannot be created.
-const REQUIREMENTS: &str = "this test needs `unshare` and `nsenter` (util-linux) and the right to mount a tmpfs in a mount \
+const REQUIREMENTS: &str = "this test needs `unshare` and `nsenter` (util-linux 2.38) and the right to mount a tmpfs in a mount \
     namespace of its own: run it as root, or allow unprivileged user namespaces \
     (sysctl kernel.apparmor_restrict_unprivileged_userns=0)";
 
@@ -21,6 +23,12 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
+    /// Returns whether this user can create a disk, and reports the test as skipped if not.
+    #[must_use]
+    pub fn probe_or_skip() -> bool {
+        probe_namespaces_or_skip("--mount", "mount -n -t tmpfs probe /tmp; nsenter --wdns=/ --version", REQUIREMENTS)
+    }
+
     /// Mounts a disk of `size` bytes at `folder`, creating the directory if necessary.
     pub fn new(folder: &Path, size: u64) -> Self {
         std::fs::create_dir_all(folder).unwrap();
@@ -94,6 +102,9 @@ mod tests {
 
     #[test]
     fn writes_fail_after_fill_and_succeed_after_free() {
+        if !SmallDisk::probe_or_skip() {
+            return;
+        }
         let folder = tempfile::tempdir().unwrap();
         let mount_point = folder.path().join("small");
         let disk = SmallDisk::new(&mount_point, 256 << 10);

@@ -6,10 +6,11 @@ use std::process::{Child, Command, Stdio};
 
 use sheaf_tests::ProcessOutput;
 use sheaf_tests::process::run_to_completion;
+use sheaf_tests::tools::probe_namespaces_or_skip;
 
 use super::DEPLOY;
 
-pub const REQUIREMENTS: &str = "this test needs `unshare`, `nsenter`, `ip`, `curl`, `python3` and the right to make network namespaces: \
+pub const REQUIREMENTS: &str = "this test needs util-linux, iproute2, curl, python3 and the right to make network namespaces: \
     run it as root, or allow unprivileged user namespaces (sysctl kernel.apparmor_restrict_unprivileged_userns=0)";
 
 /// A simulated machine. Its processes exit with its init process, which exits with the test, even if the test is
@@ -23,6 +24,12 @@ pub struct Host {
 }
 
 impl Host {
+    /// Returns whether this user can create hosts, and reports the test as skipped if not.
+    pub fn probe_or_skip() -> bool {
+        let probe = "curl --version; hostname probe; ip link add type bridge; ip link add type veth";
+        probe_namespaces_or_skip("--net --mount --uts --pid --fork", probe, REQUIREMENTS)
+    }
+
     /// Creates the first host, at 192.0.2.1. The other hosts are attached to its bridge.
     pub fn hub(shared: &Path) -> Self {
         let mut unshare = Command::new("unshare");

@@ -1,10 +1,14 @@
 //! TLS termination by a proxy: `sheaf serve --behind-tls-proxy` accepts plain HTTP from other machines, but only with a
 //! token.
 
+use super::host::Host;
 use super::{create_operator_host, until};
 
 #[test]
 fn plain_http_needs_the_flag_and_a_token() {
+    if !Host::probe_or_skip() {
+        return;
+    }
     let shared = tempfile::tempdir().unwrap();
     let proxy = create_operator_host(shared.path());
     let server = proxy.add_host("server", 2);
