@@ -3,11 +3,11 @@
 import json
 import shutil
 
-from deep_learning import SOURCES, find_interpreter, run_script
-from module_case import ModuleCase, create_job, create_rows
+from deep_learning import SOURCES, find_interpreter
+from module_case import create_job, create_rows
+from recipe_case import TRAIN, RecipeCase, create_sections
 from standing_cluster import FaultCase, write_gate
 
-TRAIN = {"learning_rate": None, "epochs": 3, "batch_size": 48, "seed": 5}
 RECIPES = {
     "Convolutional": {},
     "Autoencoder": {"task": "custom"},
@@ -29,21 +29,7 @@ def create(name):
 """
 
 
-def create_sections(options):
-    sections = {"split": {"by": "random", "validation": 0.2}, "evaluate": {"splits": "validation"}}
-    return sections | ({"columns": {"key": "id", "ignore": "y"}} if "task" in options else {})
-
-
-class Recipes(ModuleCase):
-    def assert_follow_lightning(self, recipes, rows):
-        for name, options in recipes.items():
-            train = TRAIN | options | {"arguments": {"record": str(self.folder / f"{name}.log")}}
-            (self.folder / f"{name}.json").write_text(json.dumps(train))
-            sections = create_sections(options) | {"shard_rows": 1024 if "block" in options else 64}
-            self.fit(create_rows(rows, width=64), f"torch_recipes:{name}", train, **sections)
-            self.sheaf(f"models export net@production --format safetensors --out {name}.safetensors")
-        run_script("replay_recipes.py", self.folder, *recipes)
-
+class Recipes(RecipeCase):
     def test_recipes_follow_lightning_on_the_same_batches(self):
         self.assert_follow_lightning(RECIPES, rows=250)
 

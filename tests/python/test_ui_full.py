@@ -5,34 +5,16 @@ Set `SHEAF_SCREENSHOTS` to a directory to save a picture of every page.
 
 import json
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
-from playwright.sync_api import expect, sync_playwright
+from browser_case import BrowserCase
+from playwright.sync_api import expect
 from program import PROGRAM
 from ui_case import MARKUP, MAX_PAGE_BYTES, ApiClient, UiCase, UiCluster
 
-expect.set_options(timeout=120_000)
 
-
-class Browser(UiCase):
-    def setUp(self):
-        chromium = shutil.which("chromium") or shutil.which("google-chrome")
-        self.assertTrue(chromium, "install Chromium (Debian: apt-get install chromium)")
-        browser = self.enterContext(sync_playwright()).chromium.launch(executable_path=chromium)
-        self.addCleanup(browser.close)
-        self.page, self.errors = browser.new_page(), []
-        self.page.on("pageerror", lambda error: self.errors.append(str(error)))
-        self.page.on("console", lambda message: message.type == "error" and self.errors.append(message.text))
-        link = self.start_ui()
-        self.url = link.split("/#")[0]
-        self.page.goto(link)
-        expect(self.page.get_by_role("heading", name="Jobs")).to_be_visible()
-
-    def tearDown(self):
-        self.assertEqual(self.errors, [])
-
+class Browser(BrowserCase):
     def confirm(self, action, within=None):
         (within or self.page).get_by_role("button", name=action).first.press("Enter")
         self.page.get_by_role("button", name="Confirm").press("Enter")
