@@ -22,6 +22,7 @@ use sheaf_learn_core::algorithm::MergeStrategy;
 use sheaf_learn_core::program::{BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramStep};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedShard, F32Column};
 use sheaf_numeric::canonical_json;
+use sheaf_runtime::hold;
 use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::{OnceCell, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
@@ -311,7 +312,9 @@ impl IterativeStage {
         broadcasts: &BroadcastVariables,
         broadcast_count: usize,
     ) -> Result<StepPartials, ShardFault> {
-        let to_shard_fault = |error: LearnError| ShardFault { shard: ranges.first().map_or(0, |r| r.start), fault: error.into() };
+        let shard = ranges.first().map_or(0, |r| r.start);
+        hold::wait_while_held("compute", 0).map_err(|fault| ShardFault { shard, fault })?;
+        let to_shard_fault = |error: LearnError| ShardFault { shard, fault: error.into() };
         let start_time = Instant::now();
         let step = self.program.open_step(broadcasts, broadcast_count, step_input).map_err(to_shard_fault)?;
         let execution = StepExecution { stage: self, resources, step: step.as_ref() };

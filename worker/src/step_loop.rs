@@ -22,6 +22,7 @@ use sheaf_learn_core::program::{ProgramState, decode, encode};
 use sheaf_learn_core::shared_merger::SharedMerger;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::{self, LoopStatus, TimeUsed};
+use sheaf_runtime::hold;
 use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -284,6 +285,7 @@ impl StepLoop {
         let (program, resources) = (self.stage.program(), self.runner.resources());
         let slice_start = Instant::now();
         loop {
+            hold::wait_while_held("loop", replica.iteration).map_err(LoopError::Step)?;
             if !self.request.is_alone() && !program.is_step_short(&replica.state)? {
                 return Ok(SliceEnd::Finished(LoopStatus::Paused));
             }

@@ -21,6 +21,7 @@ use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder,
 use datafusion::prelude::SessionConfig;
 use sheaf_dataset::query::INPUT_CHANGED_PREFIX;
 use sheaf_errors::UserCodeError;
+use sheaf_runtime::hold;
 use sheaf_sql::physical::{QuerySettings, substitute_operators};
 use sheaf_sql::python::PythonQueryError;
 use sheaf_storage::error::DataError;
@@ -172,6 +173,11 @@ impl fmt::Display for TaskRunner {
 impl QueryStageExecutor for TaskRunner {
     async fn execute_query_stage(&self, task_id: usize, context: Arc<TaskContext>) -> Result<Vec<ShuffleWritePartition>> {
         tracing::debug!(query = self.job, stage = self.stage_id, task = task_id, "query task started");
+        if hold::is_enabled() {
+            let held = tokio::task::spawn_blocking(|| hold::wait_while_held("task", 0)).await;
+            let held = held.map_err(|error| DataFusionError::Execution(error.to_string()))?;
+            held.map_err(|error| DataFusionError::Execution(error.to_string()))?;
+        }
         let execution = async {
             let permit = self.memory.admit(context.session_config()).await?;
             let _spare_slot = self.slots.as_ref().map(|slots| slots.watch_task(&self.job, permit.semaphore()));

@@ -6,6 +6,9 @@
 //!
 //! The point `query N` holds a query that has completed N stages. Its tasks are still assigned to workers, but not sent.
 //! The point `fetch 0` holds workers' requests for stage specifications.
+//!
+//! Three points hold workers in the middle of their work: `compute 0` before they compute a step, `loop N` after N steps
+//! of a step loop, and `task 0` in a query task that has started. The file may have several points, one per line.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -31,25 +34,33 @@ pub fn is_enabled() -> bool {
 pub fn wait_while_held(phase: &str, completed_steps: u64) -> Result<u64, ExecutionError> {
     let Some(file) = HOLD_FILE.as_ref() else { return Ok(u64::MAX) };
     let to_error = |error: std::io::Error| ExecutionError::internal(format!("{HOLD_VARIABLE}: {error}"));
-    let mut reported = None;
+    let mut reported: Option<String> = None;
     loop {
-        let point = match std::fs::read_to_string(file) {
+        let points = match std::fs::read_to_string(file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(u64::MAX),
             result => result.map_err(to_error)?,
         };
-        let parsed = point.rsplit_once(' ').and_then(|(name, step)| Some((name, step.parse::<u64>().ok()?)));
-        let (held_phase, step) =
-            parsed.ok_or_else(|| ExecutionError::internal(format!("{HOLD_VARIABLE} contains `{point}`, not `PHASE STEP`")))?;
-        if held_phase != phase {
-            return Ok(u64::MAX);
-        }
+        let Some((point, step)) = find_point(&points, phase)? else { return Ok(u64::MAX) };
         if completed_steps < step {
             return Ok(step - completed_steps);
         }
-        if reported.as_ref() != Some(&point) {
-            std::fs::write(file.with_extension("reached"), &point).map_err(to_error)?;
-            reported = Some(point);
+        if reported.as_deref() != Some(point) {
+            std::fs::write(file.with_extension("reached"), point).map_err(to_error)?;
+            reported = Some(point.to_owned());
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Returns the line that holds `phase`, and its step.
+fn find_point<'a>(points: &'a str, phase: &str) -> Result<Option<(&'a str, u64)>, ExecutionError> {
+    for point in points.lines() {
+        let parsed = point.rsplit_once(' ').and_then(|(name, step)| Some((name, step.parse::<u64>().ok()?)));
+        let (held_phase, step) =
+            parsed.ok_or_else(|| ExecutionError::internal(format!("{HOLD_VARIABLE} contains `{point}`, not `PHASE STEP`")))?;
+        if held_phase == phase {
+            return Ok(Some((point, step)));
+        }
+    }
+    Ok(None)
 }
