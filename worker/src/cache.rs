@@ -446,6 +446,9 @@ impl ShardCache {
     fn spill(&self, shard: u32, values: &[PartValues]) -> Result<Vec<SpilledPart>, ExecutionError> {
         // File names are never reused, so a file that is being read cannot be overwritten.
         let file_number = self.inner.next_file_number.fetch_add(1, Ordering::Relaxed);
+        if file_number == 0 {
+            tracing::info!(directory = %self.inner.spill_dir.display(), "spilling encoded shards, which do not fit in memory");
+        }
         spill::write(&self.inner.spill_dir.join(format!("{file_number}.parts")), shard, values)
     }
 
