@@ -14,8 +14,7 @@ use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use sheaf_dataflow::plan;
 use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataset::descriptor::{DatasetSource, LoadUnit};
-use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
+use sheaf_dataset::plan::RequiredPass;
 use sheaf_dataset::{Dataset, sink};
 use sheaf_numeric::hash;
 use sheaf_storage::error::DataError;
@@ -267,24 +266,6 @@ fn with_null(folder: &TestDirectory, table: &str) -> sheaf_job::Job {
     job
 }
 
-/// Returns the dataset of a row-wise job over delimited text as version 0.1 planned it, to be read by a single process.
-fn legacy_csv_dataset(planned: &DatasetPlan, sql: &str) -> Dataset {
-    let planned = planned.with_all_tables();
-    let DatasetSource::Query(tables) = &planned.dataset.source else { panic!("{:?}", planned.dataset.source) };
-    let table = tables[0].clone();
-    let unit = |file: usize| LoadUnit { file: file as u32, group: 0, first_row: 0, source_rows: 1, rows: 1, text: None };
-    Dataset {
-        table: table.name,
-        source: DatasetSource::Csv(table.csv.unwrap()),
-        units: (0..table.files.len()).map(unit).collect(),
-        files: table.files,
-        table_columns: table.columns,
-        sql: Some(sql.to_owned()),
-        is_counted: false,
-        ..planned.dataset.clone()
-    }
-}
-
 #[tokio::test]
 async fn materialized_text_gives_the_same_shards_for_every_file_order_and_cut() {
     let folder = TestDirectory::new();
@@ -295,9 +276,9 @@ async fn materialized_text_gives_the_same_shards_for_every_file_order_and_cut() 
     let mut found = Vec::new();
     for (table, bucket) in [("one", 1 << 30), ("many", 1 << 30), ("many", 20_000)] {
         let planned = plan::plan(&with_null(&folder, table), &folder.execution(), NOW_NS).await.unwrap();
+        let before = planned.dataset;
         let planned = planned.fallback.unwrap();
         assert_eq!(planned.required_pass, RequiredPass::Query);
-        let before = legacy_csv_dataset(&planned, csv_job()["prepare"].as_str().unwrap());
         let area = folder.location(&format!("area/{table}-{bucket}"));
         let dataset = sink::materialize_with_bucket_size(&before, &folder.stores, &area, bucket).await.unwrap();
         assert_eq!(dataset.files.len() > 1, bucket == 20_000);
@@ -401,8 +382,7 @@ async fn evaluation_error_fails_the_sink_without_output() {
     csv(&folder, "d/a.csv", 0..50_000);
     let job = folder.job("d", json!({"prepare": "SELECT 1 / (id - 20000) AS x FROM t"}));
     let planned = plan::plan(&job, &folder.execution(), NOW_NS).await.unwrap();
-    let dataset = legacy_csv_dataset(&planned, job.prepare.as_ref().unwrap());
-    let error = sink::materialize(&dataset, &folder.stores, &folder.location("out")).await.unwrap_err();
+    let error = sink::materialize(&planned.dataset, &folder.stores, &folder.location("out")).await.unwrap_err();
     assert!(matches!(error, DataError::Input { .. }), "{error:?}");
     assert!(folder.stores.list(&folder.location("out")).await.unwrap().is_empty());
 }

@@ -148,7 +148,7 @@ impl CompiledPrepare {
     }
 
     /// Evaluates the query on one batch of the table. `first_row` is the position of the batch's first row in its file.
-    pub(crate) fn evaluate_batch(
+    fn evaluate_batch(
         &self,
         mut columns: Vec<ArrayRef>,
         rows: usize,
@@ -208,17 +208,10 @@ impl CompiledPrepare {
 
 /// Identifies a file in row ids and error messages.
 #[derive(Debug, Clone)]
-pub(crate) struct FileOrigin {
-    pub(crate) table: String,
-    pub(crate) path: String,
-    pub(crate) location: String,
-}
-
-impl FileOrigin {
-    pub(crate) fn for_file(dataset: &Dataset, file: u32) -> Self {
-        let pinned = &dataset.files[file as usize];
-        Self { table: dataset.table.clone(), path: pinned.path.clone(), location: pinned.location.clone() }
-    }
+struct FileOrigin {
+    table: String,
+    path: String,
+    location: String,
 }
 
 /// Returns the requested column names in the order of the dataset, or an error for an unknown name.

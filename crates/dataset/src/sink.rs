@@ -29,19 +29,16 @@ use serde::{Deserialize, Serialize};
 use sheaf_formats::batches::canonical_values;
 use sheaf_formats::rowid::{self, RowValues};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
-use sheaf_formats::table;
-use sheaf_formats::text::CsvTypedReader;
 use sheaf_sql::sql::result_order::ROW_NUMBER;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
-use sheaf_table_spec::CsvOptions;
 use tokio::sync::mpsc;
 
 pub use self::encoder::{BucketEncoder, BucketLayout, EncodedFile};
 pub use self::sorted::SortedRows;
 use crate::Dataset;
-use crate::loader::{CompiledPrepare, FileOrigin, UnitLoader};
+use crate::loader::{CompiledPrepare, UnitLoader};
 use crate::ranking_groups::batch_group_ids;
 
 /// Target size of one bucket, in input bytes.
@@ -83,19 +80,17 @@ pub fn materialize_with_bucket_size<'a>(
         let prepare = Arc::new(CompiledPrepare::compile(dataset, stores, None, /* ids */ false).await?);
         let mut partitioner =
             BucketPartitioner::new(dataset.schema(), RowOrdering::for_dataset(dataset), bucket_count as usize, bucket_bytes)?;
-        let (sender, mut receiver) = mpsc::channel::<SinkInput>(CHANNEL_CAPACITY);
-        let partition_task = tokio::task::spawn_blocking({
-            let prepare = Arc::clone(&prepare);
-            move || {
-                while let Some(input) = receiver.blocking_recv() {
-                    partitioner.add(&input.into_prepared(&prepare)?)?;
-                }
-                partitioner.finish()
+        let (sender, mut receiver) = mpsc::channel::<RecordBatch>(CHANNEL_CAPACITY);
+        let partition_task = tokio::task::spawn_blocking(move || {
+            while let Some(batch) = receiver.blocking_recv() {
+                partitioner.add(&batch)?;
             }
+            partitioner.finish()
         });
         let read_result = match &dataset.source {
-            DatasetSource::Csv(options) => read_csv(dataset, options, stores, &prepare, &sender).await,
-            DatasetSource::Parquet | DatasetSource::Materialized => read_units(dataset, stores, &prepare, &sender).await,
+            DatasetSource::Parquet | DatasetSource::Csv(_) | DatasetSource::Materialized => {
+                read_units(dataset, stores, &prepare, &sender).await
+            }
             DatasetSource::Query(_) | DatasetSource::Rows(_) => {
                 Err(sink_error("rows of a query are written by the query engine"))
             }
@@ -157,65 +152,21 @@ fn estimate_bytes(dataset: &Dataset) -> u64 {
     file_bytes.max(dataset.rows().saturating_mul(16 + 8 * dataset.columns.len() as u64))
 }
 
-/// A batch sent from the reader to the partitioning thread.
-enum SinkInput {
-    /// Prepared rows.
-    Rows(RecordBatch),
-    /// Table columns to which the query has not been applied yet.
-    Columns { columns: Vec<ArrayRef>, rows: usize, origin: FileOrigin, first_row: u64 },
-}
-
-impl SinkInput {
-    fn into_prepared(self, prepare: &CompiledPrepare) -> Result<RecordBatch, DataError> {
-        match self {
-            SinkInput::Rows(batch) => Ok(batch),
-            SinkInput::Columns { columns, rows, origin, first_row } => {
-                Ok(prepare.evaluate_batch(columns, rows, &origin, first_row)?.batch)
-            }
-        }
-    }
-}
-
-/// Sends the rows of all load units (Parquet row groups) to `sender`. Stops without an error if the receiver has
+/// Sends the rows of all load units to `sender`. Stops without an error if the receiver has
 /// failed, since its error is the one to report.
 async fn read_units(
     dataset: &Dataset,
     stores: &StoreRegistry,
     prepare: &Arc<CompiledPrepare>,
-    sender: &mpsc::Sender<SinkInput>,
+    sender: &mpsc::Sender<RecordBatch>,
 ) -> Result<(), DataError> {
     let loader = UnitLoader::new(Arc::new(dataset.clone()), stores.clone());
     for unit in &dataset.units {
         let mut batches = loader.load_all(prepare, *unit).await?;
         while let Some(prepared) = batches.next().await? {
-            if sender.send(SinkInput::Rows(prepared.batch)).await.is_err() {
+            if sender.send(prepared.batch).await.is_err() {
                 return Ok(());
             }
-        }
-    }
-    Ok(())
-}
-
-/// Like [`read_units`], but for CSV files.
-async fn read_csv(
-    dataset: &Dataset,
-    options: &CsvOptions,
-    stores: &StoreRegistry,
-    prepare: &Arc<CompiledPrepare>,
-    sender: &mpsc::Sender<SinkInput>,
-) -> Result<(), DataError> {
-    let schema = table::planning_schema(&dataset.table_columns);
-    for (i, file) in dataset.files.iter().enumerate() {
-        let mut reader = CsvTypedReader::open(stores, file, options, Arc::clone(&schema)).await?;
-        let mut first_row = 0;
-        while let Some(columns) = reader.next().await? {
-            let rows = columns.first().map_or(0, |c| c.len());
-            let columns = prepare.source_columns().iter().map(|c| Arc::clone(&columns[*c])).collect();
-            let origin = FileOrigin::for_file(dataset, i as u32);
-            if sender.send(SinkInput::Columns { columns, rows, origin, first_row }).await.is_err() {
-                return Ok(());
-            }
-            first_row += rows as u64;
         }
     }
     Ok(())
