@@ -25,6 +25,7 @@ use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::checks;
 use sheaf_dataflow::pipeline::{ColumnUse, PipelineFitter};
 use sheaf_dataflow::plan::plan;
+use sheaf_dataflow::plan::preparation::{self, PreparationSummary};
 use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{EvaluateSpec, Job, MetricThreshold, SplitSpec, TrainSpec};
@@ -82,6 +83,8 @@ pub struct PinnedModels {
 pub struct ValidatedJobPlan {
     /// Phases in order.
     pub phases: Vec<String>,
+    /// The method that prepares the rows, and its reason. Older coordinators do not send it.
+    pub preparation: Option<PreparationSummary>,
     /// Logical plan of the prepare SQL.
     pub sql: String,
     /// Every prepared column, with its role and the reason why it is or is not used.
@@ -335,7 +338,6 @@ fn describe_plan(
     match dataset_plan.required_pass {
         RequiredPass::NotNeeded => phases.push("prepare (shards point into the files)"),
         RequiredPass::Count => phases.push("prepare (counts what the filter keeps)"),
-        RequiredPass::Materialize => phases.push("prepare (writes canonical shards)"),
         RequiredPass::Query => phases.push("prepare (runs the query on the workers and writes canonical shards)"),
     }
     phases.extend(vec!["prepare for checks"; checks::extra_dataset_count(job)]);
@@ -373,6 +375,7 @@ fn describe_plan(
     let mut defaults = (0..job.learners().len()).map(|learner| job.choose_adaptive_defaults(learner, rows));
     ValidatedJobPlan {
         phases: phases.into_iter().map(str::to_owned).collect(),
+        preparation: Some(preparation::summarize(dataset_plan)),
         sql: dataset_plan.explain.clone(),
         columns,
         rows,

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use sheaf_coordinator::validate::{ValidatedJobPlan, ValidationSources, plan_job};
+use sheaf_dataflow::plan::preparation::PreparationSummary;
+use sheaf_dataset::plan::LimitBound;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, ExitReason};
 use sheaf_proto::v1;
 use sheaf_registry::models::ModelRegistry;
@@ -99,7 +101,7 @@ fn planning_failure(loaded: &setup::LoadedJobFile, error: ExecutionError) -> Com
     if internal { failure } else { CommandError { exit: ExitReason::Usage, ..failure } }
 }
 
-/// Formats a plan for the terminal: column roles, phases, SQL, size estimates and warnings.
+/// Formats a plan for the terminal: column roles, phases, row preparation, SQL, size estimates and warnings.
 fn render_plan(plan: &ValidatedJobPlan, history_sql: Option<&str>, with_sql: bool, style: &OutputStyle) -> String {
     let columns: Vec<Vec<String>> = plan
         .columns
@@ -122,6 +124,7 @@ fn render_plan(plan: &ValidatedJobPlan, history_sql: Option<&str>, with_sql: boo
         ("reason", ColumnAlign::Left),
     ];
     let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(style, &headers, &columns), plan.phases.join("\n  "));
+    out.extend(plan.preparation.as_ref().map(render_preparation));
     if let Some(sql) = history_sql {
         out.push_str("\nPoint-in-time features (the view `history`), as SQL\n");
         sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));
@@ -153,5 +156,19 @@ fn render_plan(plan: &ValidatedJobPlan, history_sql: Option<&str>, with_sql: boo
     for warning in &plan.warnings {
         out.push_str(&format!("warning: {warning}\n"));
     }
+    out
+}
+
+/// Formats the method that prepares the rows, with its reason and the limits that were checked.
+fn render_preparation(preparation: &PreparationSummary) -> String {
+    let mut out = format!("\nRow preparation\n  {}: {}\n", preparation.method, preparation.rationale.reason);
+    for checked in &preparation.rationale.limits {
+        let bound = match checked.bound {
+            LimitBound::AtLeast(limit) => format!("at least {}", format::count(limit)),
+            LimitBound::AtMost(limit) => format!("at most {}", format::count(limit)),
+        };
+        out.push_str(&format!("  {}: {} ({bound} to read in place)\n", checked.name, format::count(checked.value)));
+    }
+    out.extend(preparation.at_run_time.as_ref().map(|note| format!("  at run time: {note}\n")));
     out
 }

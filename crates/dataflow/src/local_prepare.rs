@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use sheaf_dataset::plan::{CountOutcome, DatasetPlan, RequiredPass};
+use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
 use sheaf_dataset::{Dataset, sink};
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::error::DataError;
 
+use crate::plan::preparation::{CountOutcome, apply_counts};
 use crate::reader::ShardReader;
 
 /// Returns the dataset from which the planned shards can be read. Rows and row IDs are written under `output_dir` if necessary.
@@ -14,7 +15,6 @@ pub async fn prepare_locally(plan: &DatasetPlan, execution: &ExecutionContext, o
     let stores = &execution.stores;
     let mut dataset = match plan.required_pass {
         RequiredPass::NotNeeded => plan.dataset.clone(),
-        RequiredPass::Materialize => sink::materialize(&plan.dataset, stores, output_dir).await?,
         RequiredPass::Query => plan.materialize_locally(execution, output_dir).await?,
         RequiredPass::Count => {
             let reader = ShardReader::open(Arc::new(plan.dataset.clone()), stores.clone(), None).await?;
@@ -22,7 +22,8 @@ pub async fn prepare_locally(plan: &DatasetPlan, execution: &ExecutionContext, o
             for unit in 0..plan.dataset.unit_count() {
                 counts.push(reader.count_unit_rows(unit).await?);
             }
-            match plan.apply_counts(counts) {
+            let (outcome, _log_line) = apply_counts(plan, counts);
+            match outcome {
                 CountOutcome::Ready(dataset) => dataset,
                 CountOutcome::Materialize(dataset) => sink::materialize(&dataset, stores, output_dir).await?,
                 CountOutcome::Query(fallback) => fallback.materialize_locally(execution, output_dir).await?,

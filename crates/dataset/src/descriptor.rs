@@ -125,7 +125,7 @@ impl Dataset {
     }
 
     /// Returns the number of rows before filtering.
-    pub(crate) fn source_rows(&self) -> u64 {
+    fn source_rows(&self) -> u64 {
         self.units.iter().fold(0, |rows, u| u64::saturating_add(rows, u.source_rows))
     }
 
@@ -290,7 +290,7 @@ impl Dataset {
     ///
     /// # Panics
     /// Panics if there is not exactly one count per unit.
-    pub(crate) fn with_counts(mut self, counts: Vec<u64>) -> Self {
+    pub fn with_counts(mut self, counts: Vec<u64>) -> Self {
         assert_eq!(counts.len(), self.units.len(), "one count for each load unit");
         for (unit, rows) in self.units.iter_mut().zip(counts) {
             unit.rows = rows;
@@ -423,14 +423,14 @@ pub fn table_read_options(specs: &[TableSpec], dataset: &Dataset) -> Vec<TableRe
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
-pub(crate) mod tests {
+mod tests {
     use super::*;
     use arrow::datatypes::{DataType, Field, Schema};
     use sheaf_storage::stores::StoreOptions;
     use std::sync::Arc;
 
     /// Returns a counted dataset whose load units have the given row counts.
-    pub(crate) fn dataset(rows: &[u64], shard_rows: u32) -> Dataset {
+    fn dataset(rows: &[u64], shard_rows: u32) -> Dataset {
         let unit = |(i, rows): (usize, &u64)| LoadUnit {
             file: 0,
             group: i as u32,

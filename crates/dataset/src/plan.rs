@@ -7,6 +7,7 @@ pub mod single_task;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
+use serde::{Deserialize, Serialize};
 
 pub use self::distributed_query::DistributedQuery;
 pub use self::single_task::SingleTaskPlan;
@@ -34,17 +35,39 @@ pub struct DatasetPlan {
     /// For a query that is read in place, the plan in which the query engine computes the same rows and row IDs. It is
     /// used if the counting pass finds that reading in place does not pay, or that a join is not a lookup.
     pub fallback: Option<Arc<DatasetPlan>>,
+    /// The reason why this plan was chosen. It is empty in a fallback.
+    pub rationale: PreparationRationale,
 }
 
-/// The next step for a filtered dataset once its rows have been counted.
-#[derive(Debug, Clone)]
-pub enum CountOutcome {
-    /// Shards can be read directly from the source files.
-    Ready(Dataset),
-    /// The filter retains less than an eighth of the rows, so they are materialized first.
-    Materialize(Dataset),
-    /// The query engine must run this plan instead.
-    Query(Arc<DatasetPlan>),
+/// The reason why rows are read in place or materialized.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct PreparationRationale {
+    /// The deciding condition, in words.
+    pub reason: String,
+    /// The limits that were checked, up to the first that is not met.
+    pub limits: Vec<CheckedLimit>,
+}
+
+/// A measured value, and its limit for reading in place.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct CheckedLimit {
+    /// The name of the quantity.
+    pub name: String,
+    /// The measured value.
+    pub value: u64,
+    /// The limit.
+    #[serde(flatten)]
+    pub bound: LimitBound,
+}
+
+/// An inclusive bound.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LimitBound {
+    /// A minimum.
+    AtLeast(u64),
+    /// A maximum.
+    AtMost(u64),
 }
 
 impl DatasetPlan {
@@ -57,28 +80,6 @@ impl DatasetPlan {
     pub fn with_all_tables(&self) -> &Self {
         self.fallback.as_deref().unwrap_or(self)
     }
-
-    /// Decides how to continue, given the number of rows that pass the filter in each load unit. A count is `None` if
-    /// the key of a lookup is not unique.
-    pub fn apply_counts(&self, counts: Vec<Option<u64>>) -> CountOutcome {
-        let has_repeated_key = counts.contains(&None);
-        let dataset = self.dataset.clone().with_counts(counts.into_iter().map(Option::unwrap_or_default).collect());
-        let is_selective = |source_rows: u64| dataset.rows().saturating_mul(8) < source_rows;
-        let Some(fallback) = &self.fallback else {
-            // Materializing changes the row IDs of a flat Parquet table, so its rule must stay as it was released.
-            return if is_selective(dataset.source_rows()) {
-                CountOutcome::Materialize(dataset)
-            } else {
-                CountOutcome::Ready(dataset)
-            };
-        };
-        // Load units without a matching row, such as those of other partitions, are never read again.
-        let read_rows = dataset.units.iter().filter(|unit| unit.rows > 0).map(|unit| unit.source_rows).sum();
-        match has_repeated_key || dataset.rows() == 0 || is_selective(read_rows) {
-            true => CountOutcome::Query(Arc::clone(fallback)),
-            false => CountOutcome::Ready(dataset),
-        }
-    }
 }
 
 /// The pass that must run before the shards of a dataset can be read.
@@ -86,46 +87,8 @@ impl DatasetPlan {
 pub enum RequiredPass {
     /// No pass is needed: shards are read directly from the files.
     NotNeeded,
-    /// The rows that pass the filter are counted per load unit (see [`DatasetPlan::apply_counts`]).
+    /// The rows that pass the filter are counted per load unit, which decides whether they are materialized.
     Count,
-    /// The rows are materialized: written once, in order, to files in the job's directory.
-    Materialize,
     /// The distributed query engine computes and materializes the rows.
     Query,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::descriptor::tests::dataset;
-
-    fn plan(unit_rows: &[u64], fallback: Option<DatasetPlan>) -> DatasetPlan {
-        let dataset = dataset(unit_rows, 10);
-        DatasetPlan {
-            schema: dataset.schema(),
-            rows: dataset.rows(),
-            dataset,
-            required_pass: RequiredPass::Count,
-            explain: String::new(),
-            warnings: Vec::new(),
-            now_ns: 0,
-            distributed_query: None,
-            fallback: fallback.map(Arc::new),
-        }
-    }
-
-    #[test]
-    fn filter_retaining_less_than_an_eighth_is_materialized() {
-        assert!(matches!(plan(&[80, 80], None).apply_counts(vec![Some(20), Some(0)]), CountOutcome::Ready(_)));
-        assert!(matches!(plan(&[80, 80], None).apply_counts(vec![Some(19), Some(0)]), CountOutcome::Materialize(_)));
-        assert!(matches!(plan(&[3], None).apply_counts(vec![Some(0)]), CountOutcome::Materialize(_)));
-    }
-
-    #[test]
-    fn empty_load_units_do_not_count_against_reading_in_place() {
-        let in_place = plan(&[80, 80], Some(plan(&[], None)));
-        assert!(matches!(in_place.apply_counts(vec![Some(10), Some(0)]), CountOutcome::Ready(_)));
-        assert!(matches!(in_place.apply_counts(vec![Some(10), Some(1)]), CountOutcome::Query(_)));
-        assert!(matches!(in_place.apply_counts(vec![Some(0), Some(0)]), CountOutcome::Query(_)));
-    }
 }

@@ -16,7 +16,6 @@ use sheaf_storage::pin::PinnedFile;
 use sheaf_table_spec::TableFormat;
 
 use crate::source::{DatasetSource, LoadUnit, MetadataColumns, TableInferenceStats};
-use crate::text;
 use crate::types::{self, ColumnSpec};
 pub use discovery::{check_path_allowed, find_table_files};
 pub use partitions::TablePartitions;
@@ -91,18 +90,6 @@ impl OpenTable {
     /// Returns whether the table consists of Parquet files that have exactly its columns.
     pub fn is_flat_parquet(&self) -> bool {
         self.source == DatasetSource::Parquet && !self.has_mixed_schemas && self.partitions.is_empty()
-    }
-
-    /// Returns whether the shard reader can read the table's files. Any other table must be read through DataFusion.
-    pub fn is_readable_in_place(&self) -> bool {
-        match self.source {
-            _ if self.columns.iter().any(|column| column.prefers_directory) => false,
-            DatasetSource::Parquet => !self.has_mixed_schemas,
-            DatasetSource::Csv(_) => {
-                self.units.iter().all(|unit| text::estimate_parsed_bytes(unit, self.columns.len()) <= text::MAX_UNIT_BYTES)
-            }
-            _ => false,
-        }
     }
 
     /// Returns the total number of rows.

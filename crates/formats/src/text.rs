@@ -59,7 +59,6 @@ use header::{ParsedHeader, read_header};
 pub(crate) use header::{describe_renames, make_unique, missing_header_warning};
 use inference_tasks::CsvSummary;
 pub(crate) use inference_tasks::{ColumnCountTask, CsvSchemaPass, TypeCheckTask};
-pub(crate) use parsed_columns::MAX_UNIT_BYTES;
 pub use parsed_columns::{estimate_parsed_bytes, read_unit};
 pub use quote_scanner::check_quotes;
 use quote_style::FileQuoting;

@@ -15,7 +15,8 @@ pub fn estimate_row_bytes(node: &dyn ExecutionPlan) -> usize {
     estimate_row_width(&node.schema())
 }
 
-/// Returns the estimated size of one row with this schema in bytes.
+/// Returns the estimated size of one row with this schema in bytes. It decides whether a job's join is a lookup, so
+/// changing it needs a new numeric version.
 pub fn estimate_row_width(schema: &Schema) -> usize {
     bundle_schema::flat_fields(schema).map(|field| field.data_type().primitive_width().unwrap_or(VARIABLE_WIDTH_BYTES)).sum()
 }

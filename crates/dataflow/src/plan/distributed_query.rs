@@ -19,7 +19,7 @@ use sheaf_sql::sql::{self, PlannedQuery, QueryShape};
 use sheaf_storage::error::DataError;
 
 use super::shard_size::{InputSize, shard_rows};
-use super::{check_key, column_specs, warnings, warnings_of_tables};
+use super::{check_key, column_specs, warnings};
 use crate::ranking_checks::check_column;
 
 /// Validates a query down to its physical plan, and returns the plan of its dataset.
@@ -81,8 +81,7 @@ pub(super) async fn plan(
         origin: None,
         extras: Default::default(),
     };
-    let warnings =
-        [table_warnings, query.warnings.clone(), warnings(job, query, dataset.key.is_empty(), RequiredPass::Query)].concat();
+    let warnings = [table_warnings, query.warnings.clone(), warnings(job, query, /* is_materialized */ true)].concat();
     let (now_ns, distributed) =
         (distributed.now_ns, Some(Arc::new(DistributedQuery { single_task, max_batch_rows, ..distributed })));
     Ok(DatasetPlan {
@@ -95,7 +94,13 @@ pub(super) async fn plan(
         now_ns,
         distributed_query: distributed,
         fallback: None,
+        rationale: Default::default(),
     })
+}
+
+/// Returns the warnings of the tables that a query reads.
+fn warnings_of_tables(open_tables: &[(String, OpenTable)], query: &PlannedQuery) -> Vec<String> {
+    open_tables.iter().filter(|(name, _)| query.tables.contains(name)).flat_map(|(_, table)| table.warnings.clone()).collect()
 }
 
 /// Converts the open tables selected by `is_read` to their form in a dataset descriptor.

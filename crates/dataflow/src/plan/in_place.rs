@@ -1,39 +1,30 @@
-//! Planning of queries that are read in place instead of being materialized: row-wise queries over CSV files or
-//! partitioned Parquet, and joins of a large table with small ones.
-//!
-//! Such a query is first planned for the query engine. The plan that is derived here has the same rows, row IDs and data
-//! fingerprint, but keeps the rows in the order of the files.
+//! Plans of queries that are read in place, in the order of the files. [`super::preparation`] decides when they are used.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use datafusion::prelude::SessionContext;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::content_ids::ContentIds;
-use sheaf_dataset::descriptor::{DEFAULT_SHARD_ROWS, DatasetSource, LookupTable, ScanExtras};
-use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
-use sheaf_formats::table::{OpenTable, planning_schema, row_position};
-use sheaf_formats::types::WIDE_COLUMNS;
+use sheaf_dataset::descriptor::{DatasetSource, FORMAT, LookupTable, ScanExtras, StoredView};
+use sheaf_dataset::plan::{DatasetPlan, DistributedQuery, RequiredPass};
+use sheaf_errors::JobError;
+use sheaf_formats::table::{self, OpenTable};
+use sheaf_formats::types;
 use sheaf_job::Job;
 use sheaf_job::features::StepAction;
 use sheaf_job::features::statistics::FeatureStatistic;
-use sheaf_sql::physical::estimate_row_width;
-use sheaf_sql::rowwise::{RowwiseQuery, has_only_joins};
+use sheaf_sql::rowwise::RowwiseQuery;
+use sheaf_sql::sql::PlannedQuery;
 use sheaf_sql::sql::scoring::JobQuery;
-use sheaf_sql::sql::{PlannedQuery, QueryShape};
+use sheaf_storage::error::DataError;
 use sheaf_table_spec::LabelUse;
 
-use super::explain;
+use super::shard_size::{InputSize, shard_rows};
+use super::{check_key, column_specs, warnings};
 use crate::roles;
 use crate::split::SplitRule;
-
-/// The maximum size of all small tables of a query together, in bytes, both as files and decoded. Every worker reads them.
-const MAX_LOOKUP_BYTES: u64 = 32 << 20;
-/// The maximum number of their files, which every stage specification lists.
-const MAX_LOOKUP_FILES: usize = 64;
-/// The minimum ratio of the large table's rows to those of the small tables, which are indexed in every phase.
-const MIN_LOOKUP_RATIO: u64 = 4;
 
 /// Words that occur in most queries that need the query engine.
 const ENGINE_KEYWORDS: [&str; 8] = ["GROUP", "OVER", "UNION", "DISTINCT", "LIMIT", "UNNEST", "ASOF", "PIVOT"];
@@ -46,31 +37,58 @@ pub(super) fn is_likely(job: &Job, query: &JobQuery) -> bool {
     job.columns.query.is_none() && !words.any(|word| ENGINE_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword)))
 }
 
-/// Returns the table in whose files the query's rows can be read, with its name.
-pub(super) fn find_source_table(query: &PlannedQuery, tables: &[(String, OpenTable)]) -> Option<(String, OpenTable)> {
-    let mut tables: Vec<&(String, OpenTable)> = tables.iter().filter(|(name, _)| query.tables.contains(name)).collect();
-    tables.sort_by_key(|(_, table)| table.rows());
-    let (source @ (_, largest), others) = tables.split_last()?;
-    let is_supported = match query.shape {
-        QueryShape::RowWise { .. } => true,
-        QueryShape::General => has_only_joins(&query.plan) && suits_lookups(largest, others),
+/// Plans a row-wise query over a flat Parquet table. Without a key, its rows are identified by their positions.
+pub(super) fn plan_flat_parquet(
+    job: &Job,
+    session: &SessionContext,
+    query: &PlannedQuery,
+    (name, table): &(String, OpenTable),
+    statement: &DistributedQuery,
+    views: &[StoredView],
+) -> Result<DatasetPlan, DataError> {
+    let compiled = compile(session, query, table, &statement.path)?;
+    check_key(job, &compiled.schema)?;
+    let params = job.params.iter().filter(|(name, _)| query.params.contains(*name));
+    let dataset = Dataset {
+        format: FORMAT,
+        table: name.clone(),
+        is_counted: !query.is_filtered(),
+        source: table.source.clone(),
+        files: table.files.clone(),
+        table_columns: table.columns.clone(),
+        // Scoring may have rewritten the query, even that of a job without `prepare`.
+        sql: (job.prepare.is_some() || job.scoring.is_some()).then(|| statement.text.clone()),
+        views: views.to_vec(),
+        functions: BTreeMap::new(),
+        params: params.map(|(name, value)| (name.clone(), value.clone())).collect(),
+        now_ns: query.uses_now.then_some(statement.now_ns),
+        columns: column_specs(&compiled.schema),
+        key: job.columns.key.clone(),
+        query_id_column: None,
+        shard_rows: shard_rows(job, &compiled.schema, InputSize::measure([table]))?,
+        units: table.units.clone(),
+        origin: None,
+        extras: Default::default(),
     };
-    (is_supported && largest.is_readable_in_place() && largest.rows() > 0).then(|| (*source).clone())
+    dataset.check_rows()?;
+    let warnings = [table.warnings.clone(), query.warnings.clone(), warnings(job, query, /* is_materialized */ false)].concat();
+    Ok(build_plan(dataset, session, query, &compiled, warnings, statement.now_ns))
 }
 
-/// Returns whether the rows of `large` should be looked up in the other tables. A table of one shard is quick to shuffle.
-fn suits_lookups(large: &OpenTable, others: &[&(String, OpenTable)]) -> bool {
-    let small_tables = || others.iter().map(|(_, table)| table);
-    let bytes = |table: &OpenTable| {
-        let decoded_bytes = table.rows().saturating_mul(estimate_row_width(&planning_schema(&table.columns)) as u64);
-        decoded_bytes.max(table.files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size)))
-    };
-    // Wide tables are planned with bundles of columns, which a lookup cannot carry.
-    !others.is_empty()
-        && small_tables().chain([large]).all(|table| table.columns.len() < WIDE_COLUMNS)
-        && small_tables().map(|table| table.files.len()).sum::<usize>() <= MAX_LOOKUP_FILES
-        && small_tables().map(bytes).fold(0, u64::saturating_add) <= MAX_LOOKUP_BYTES
-        && large.rows() > u64::from(DEFAULT_SHARD_ROWS).max(small_tables().map(OpenTable::rows).sum::<u64>() * MIN_LOOKUP_RATIO)
+/// Compiles a row-wise query, and rejects it if it reads a column of an unsupported type or returns no columns.
+fn compile(session: &SessionContext, query: &PlannedQuery, table: &OpenTable, path: &str) -> Result<RowwiseQuery, DataError> {
+    // Columns of unsupported types are planned as null-typed. If the query selects one directly, report that first.
+    let unsupported_index = |name: &str| table.columns.iter().position(|c| c.name == name && types::parse(&c.kind).is_none());
+    let fields = query.plan.schema().fields();
+    let selected: Vec<_> =
+        fields.iter().filter(|f| f.data_type().is_null()).filter_map(|f| unsupported_index(f.name())).collect();
+    table::check_readable(&table.columns, &selected, path)?;
+    let compiled = RowwiseQuery::compile(session, &query.plan, None, path)?;
+    table::check_readable(&table.columns, &compiled.source_columns, path)?;
+    if compiled.schema.fields().is_empty() {
+        return Err(JobError::at(path, "the query returns no columns").into());
+    }
+    Ok(compiled)
 }
 
 /// Returns the tables of the query's lookups, each with all columns that they read.
@@ -86,42 +104,25 @@ fn list_lookup_tables(compiled: &mut RowwiseQuery, materialized: &Dataset) -> Ve
     lookup_tables
 }
 
-/// Returns the plan that reads the rows of `materialized` from the files of a table, or `materialized` itself if the shard
-/// reader cannot compute them.
+/// Returns the plan that reads the rows of `materialized` from the files of a table, with the same row IDs and data
+/// fingerprint.
 pub(super) fn plan(
     job: &Job,
     session: &SessionContext,
     query: &PlannedQuery,
     (name, table): (String, OpenTable),
-    materialized: DatasetPlan,
+    mut compiled: RowwiseQuery,
+    materialized: &DatasetPlan,
 ) -> DatasetPlan {
-    // The query is valid, so an error only means that it needs the engine, as a full outer join does.
-    let compiled = match query.shape {
-        QueryShape::RowWise { .. } => RowwiseQuery::compile(session, &query.plan, None, "prepare"),
-        QueryShape::General => RowwiseQuery::compile_with_lookups(session, &query.plan, &name, None, "prepare"),
-    };
-    let Some(mut compiled) = compiled.ok().filter(|compiled| compiled.schema == materialized.schema) else { return materialized };
-    // The load units of a CSV file are not the splits in which its rows are numbered.
-    let reads_positions =
-        row_position::find_column(&table.columns).is_some_and(|column| compiled.source_columns.contains(&column));
-    if reads_positions && table.source != DatasetSource::Parquet {
-        return materialized;
-    }
     let has_content_ids = job.columns.key.is_empty() && may_read_row_ids(job, &materialized.schema);
     let lookup_tables = list_lookup_tables(&mut compiled, &materialized.dataset);
-    // Workers plan the query with these tables only, so the optimizer must not have removed a join.
-    if lookup_tables.len() + 1 != query.tables.len() {
-        return materialized;
-    }
-    // The counting pass also checks that the keys of lookups are unique.
-    let required_pass =
-        if query.is_filtered() || !lookup_tables.is_empty() { RequiredPass::Count } else { RequiredPass::NotNeeded };
     let dataset = Dataset {
         table: name,
         source: table.source,
         files: table.files,
         table_columns: table.columns,
-        is_counted: required_pass == RequiredPass::NotNeeded,
+        // The counting pass also checks that the keys of lookups are unique.
+        is_counted: !query.is_filtered() && lookup_tables.is_empty(),
         units: table.units,
         origin: Some(materialized.dataset.fingerprint()),
         extras: ScanExtras {
@@ -131,17 +132,56 @@ pub(super) fn plan(
         },
         ..materialized.dataset.clone()
     };
+    build_plan(dataset, session, query, &compiled, materialized.warnings.clone(), materialized.now_ns)
+}
+
+fn build_plan(
+    dataset: Dataset,
+    session: &SessionContext,
+    query: &PlannedQuery,
+    compiled: &RowwiseQuery,
+    warnings: Vec<String>,
+    now_ns: i64,
+) -> DatasetPlan {
     DatasetPlan {
-        schema: compiled.schema.clone(),
+        schema: Arc::clone(&compiled.schema),
         rows: dataset.rows(),
-        explain: explain(&dataset, session, query, &compiled, required_pass),
+        explain: explain(&dataset, session, query, compiled),
+        required_pass: if dataset.is_counted { RequiredPass::NotNeeded } else { RequiredPass::Count },
         dataset,
-        required_pass,
-        warnings: materialized.warnings.clone(),
-        now_ns: materialized.now_ns,
+        warnings,
+        now_ns,
         distributed_query: None,
-        fallback: Some(Arc::new(materialized)),
+        fallback: None,
+        rationale: Default::default(),
     }
+}
+
+/// Returns a human-readable description of a row-wise plan.
+fn explain(dataset: &Dataset, session: &SessionContext, query: &PlannedQuery, compiled: &RowwiseQuery) -> String {
+    let bytes: u64 = dataset.files.iter().map(|f| f.size).sum();
+    let (files, units) = (dataset.files.len(), dataset.units.len());
+    let strategy = if dataset.is_counted {
+        "pass-through: shards are read directly from the files"
+    } else if dataset.extras.lookup_tables.is_empty() {
+        "pass-through with a filter: a counting pass comes first"
+    } else {
+        "pass-through with lookups: a counting pass comes first, and checks that the small tables' keys are unique"
+    };
+    let reads: Vec<_> = compiled.source_columns.iter().map(|i| dataset.table_columns[*i].name.as_str()).collect();
+    // The plan has been optimized successfully before. If that fails now, show the unoptimized plan.
+    let plan = session.state().optimize(&query.plan).unwrap_or_else(|_| query.plan.clone());
+    format!(
+        "table {}: {files} files, {units} load units, {} rows, {bytes} bytes\n{strategy}\nreads {} of {} columns: {}\nshards \
+         of {} rows\n{}",
+        dataset.table,
+        dataset.rows(),
+        reads.len(),
+        dataset.table_columns.len(),
+        reads.join(", "),
+        dataset.shard_rows,
+        plan.display_indent(),
+    )
 }
 
 /// Returns whether any result of the job may depend on row IDs, which take a pass over the rows to compute.

@@ -21,10 +21,8 @@ use super::field_decoder::string_schema;
 use super::{CsvBatchDecoder, DecoderPool, TypeInference, batch_rows, parse_column, parse_error_message, value};
 use crate::source::LoadUnit;
 
-/// The largest [estimate](estimate_parsed_bytes) for a unit that is read in place. Only very long records make a larger one.
-pub(crate) const MAX_UNIT_BYTES: u64 = 128 << 20;
-
-/// Returns an upper bound on the memory of a unit's parsed columns.
+/// Returns an upper bound on the memory of a unit's parsed columns. It decides whether a table is read in place, so
+/// changing it needs a new numeric version.
 pub fn estimate_parsed_bytes(unit: &LoadUnit, columns: usize) -> u64 {
     let text_bytes = unit.text.map_or(0, |[start, end]| end.saturating_sub(start));
     text_bytes.saturating_add(unit.source_rows.saturating_mul((columns * size_of::<f64>()) as u64))
