@@ -92,6 +92,16 @@ impl SheafRunner {
         self.run(&arguments).succeeded()
     }
 
+    /// Like [`Self::run_job`], but with so little memory that a worker spills its shards, which is asserted.
+    #[track_caller]
+    pub fn run_spilling_job(&self, file: &str, store: &str, extra_arguments: &[&str]) -> ProcessOutput {
+        let mut command = self.command(&["run", file, "--store", store, "-o", "json", "--quiet", "--memory", "64KiB"]);
+        command.args(extra_arguments).env("SHEAF_LOG", "warn,sheaf_worker=info");
+        let outcome = run_to_completion(command).succeeded();
+        assert!(outcome.stderr.contains("spilling encoded shards"), "nothing spilled:\n{}", outcome.stderr);
+        outcome
+    }
+
     /// Starts a command in the background, with piped output.
     pub fn start(&self, arguments: &[&str]) -> Child {
         self.command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use sheaf_numeric::hash::{RandomFolds, ValueHasher};
-use sheaf_tests::{ClusterOptions, ClusterShape, SheafRunner, TestCluster, write_parts};
+use sheaf_tests::{ClusterOptions, ClusterShape, ProcessOutput, SheafRunner, TestCluster, write_parts};
 
 const ROWS: usize = 1500;
 const SEED: u64 = 5;
@@ -99,15 +99,14 @@ fn the_same_folds_for_any_number_of_workers() {
     let sheaf = sheaf();
     for (name, train) in [("logistic", LOGISTIC), ("boosted", BOOSTED)] {
         sheaf.write("job.yaml", &job(name, "{folds: 4, test: 0.2}", "", train));
-        let run = |store: &str, more: &[&str]| {
-            let outcome = sheaf.run_job("job.yaml", store, more);
-            (outcome.sha256(), outcome.json()["folds"].clone(), outcome.json()["metrics"].clone())
-        };
+        let summarize =
+            |outcome: ProcessOutput| (outcome.sha256(), outcome.json()["folds"].clone(), outcome.json()["metrics"].clone());
+        let run = |store: &str, more: &[&str]| summarize(sheaf.run_job("job.yaml", store, more));
         let one = run("1", &["--workers", "1", "--threads", "8"]);
         for (workers, threads) in [("2", "2"), ("3", "1"), ("5", "1")] {
             assert_eq!(run(workers, &["--workers", workers, "--threads", threads]), one, "{name}, {workers} workers");
         }
-        assert_eq!(run("small", &["--workers", "2", "--memory", "64KiB"]), one, "{name}, spilled");
+        assert_eq!(summarize(sheaf.run_spilling_job("job.yaml", "small", &["--workers", "2"])), one, "{name}, spilled");
         assert_eq!(run("twice", &["--workers", "2", "--paranoid"]), one, "{name}, paranoid");
         let rounds: Vec<u64> = one.1["iterations"].as_array().unwrap().iter().map(|n| n.as_u64().unwrap()).collect();
         if name == "boosted" {

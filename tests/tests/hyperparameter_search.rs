@@ -67,7 +67,7 @@ fn the_same_on_one_and_three_workers() {
 #[ignore = "full tier"]
 fn the_same_on_any_cluster() {
     let sheaf = sheaf();
-    let expected = comparable_parts(sheaf.run_job("job.yaml", "store", &["--memory", "64KiB", "--paranoid"]).json());
+    let expected = comparable_parts(sheaf.run_spilling_job("job.yaml", "store", &["--paranoid"]).json());
     for shape in ClusterShape::all() {
         assert_eq!(comparable_parts(shape.run_job(&sheaf, "job.yaml", "store", &[]).json()), expected, "{shape}");
     }

@@ -137,7 +137,7 @@ fn little_memory_and_more_workers_change_nothing() {
         let result = sheaf.run_job(file, "one", &["--workers", "1"]);
         let auc = result.json()["metrics"]["test"]["auc"].as_f64().unwrap();
         assert!(auc > 0.65, "{file}: the network's AUC is too low: {auc}");
-        let other = sheaf.run_job(file, "three", &["--workers", "3", "--threads", "2", "--memory", "64KiB", "--paranoid"]);
+        let other = sheaf.run_spilling_job(file, "three", &["--workers", "3", "--threads", "2", "--paranoid"]);
         assert_eq!(other.sha256(), result.sha256(), "{file}");
     }
 }

@@ -193,7 +193,7 @@ fn reruns_paranoid_mode_and_spilling_give_the_same_model() {
     let first = run("a", &["--workers", "2"]);
     assert_eq!(run("b", &["--workers", "2"]), first);
     assert_eq!(run("c", &["--workers", "3", "--paranoid"]), first);
-    assert_eq!(run("d", &["--workers", "2", "--memory", "64KiB"]), first, "spilled");
+    assert_eq!(hashes(&sheaf, "d", &sheaf.run_spilling_job("job.yaml", "d", &["--workers", "2"])), first, "spilled");
 }
 
 #[test]

@@ -130,7 +130,9 @@ fn paranoid_mode_spilling_and_instruction_sets_give_the_same_model() {
     let plain = sheaf.run_job("job.yaml", "a", &["--workers", "1"]);
     let hash = plain.sha256();
     assert_eq!(sheaf.run_job("job.yaml", "b", &["--workers", "3", "--paranoid"]).sha256(), hash, "paranoid");
-    assert_eq!(sheaf.run_job("job.yaml", "c", &["--workers", "2", "--memory", "64KiB"]).sha256(), hash, "spilled");
+    let spilled = sheaf.run_spilling_job("job.yaml", "c", &["--workers", "2"]);
+    assert!(spilled.stderr.contains("state_spilled"), "the trees' state did not spill:\n{}", spilled.stderr);
+    assert_eq!(spilled.sha256(), hash, "spilled");
     let levels = sheaf_tests::process::available_instruction_sets().join(",");
     let mixed = sheaf.run_job("job.yaml", "d", &["--workers", "3", "--threads", "1", "--kernel-levels", &levels]);
     assert_eq!(mixed.sha256(), hash, "levels {levels}");

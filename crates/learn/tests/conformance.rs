@@ -112,6 +112,8 @@ fn recomputing_losing_caches_and_restarting_change_nothing() {
 fn spilling_the_state_of_shards_changes_nothing() {
     let runs = [("spilled", FaultInjection { spill: true, ..Default::default() })];
     each_case(|spec| assert_same_result(spec, 64, &runs));
+    let [(_, faults)] = runs;
+    assert!(faults.spilled_states.into_inner() > 0, "no learner spilled its state");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
+use sheaf_registry::job_history::activity_file;
 
 use super::{ScenarioConfig, ScenarioMeasurements, model_hash};
 use crate::chaos::{ChaosRng, MemoryCgroup};
@@ -355,6 +356,11 @@ pub fn larger_than_memory(config: &ScenarioConfig) -> ScenarioMeasurements {
     let status = cluster.show_job(&job);
     assert_eq!(status["state"], "succeeded", "{status:#}\n{}", cluster.logs());
     assert_eq!(status["result"]["rows"]["prepared"], payloads.rows, "{status:#}");
+    let activity_path = cluster.folder().join("store").join(activity_file(&job.id));
+    let activity = cluster.wait_until("the job's stored activity", |_| std::fs::read(&activity_path).ok());
+    let activity: Value = serde_json::from_slice(&activity).unwrap();
+    let stages = activity["stages"].as_array().unwrap();
+    assert!(stages.iter().any(|stage| stage["spilled_bytes"].as_u64() > Some(0)), "nothing spilled: {stages:?}");
     assert!(
         peak_memory <= memory + overhead,
         "a worker used {} MiB, more than its limit of {} MiB plus {} MiB of overhead",

@@ -3,6 +3,8 @@
 //! Workers reduce ranges of shards, blocks arrive in any order, caches can be lost, and the coordinator can restart
 //! from a serialized checkpoint.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, MergeStrategy};
 use sheaf_learn_core::program::{
@@ -31,6 +33,8 @@ pub struct FaultInjection {
     pub drop_caches: bool,
     /// Save and restore the state of every shard after each step.
     pub spill: bool,
+    /// Counts the states that `spill` has saved and restored.
+    pub spilled_states: AtomicUsize,
     /// Before each step, rebuild the programs, reload the state from bytes and recreate the broadcast variables.
     pub restart: bool,
     /// Merge partials along the reduction tree even if they could be summed in any order.
@@ -128,7 +132,7 @@ impl<'a> Cluster<'a> {
                 assert_same_without_columns(opened.as_ref(), &self.shards[i], &mut self.locals[i], partial.as_ref());
             }
             if self.faults.spill {
-                save_and_restore(opened.as_ref(), &mut self.locals[i]);
+                save_and_restore(opened.as_ref(), &mut self.locals[i], &self.faults.spilled_states);
             }
             merger.insert(ReductionBlock { level: 0, index: i as u32 }, partial, |a, b| program.merge(a, b)).unwrap();
         }
@@ -153,7 +157,7 @@ impl<'a> Cluster<'a> {
             let total = &mut totals[self.rng.below(2)];
             opened.accumulate(&self.shards[i], &mut self.locals[i], total).unwrap();
             if self.faults.spill {
-                save_and_restore(opened.as_ref(), &mut self.locals[i]);
+                save_and_restore(opened.as_ref(), &mut self.locals[i], &self.faults.spilled_states);
             }
         }
         let any = ReductionBlock { level: 0, index: 0 };
@@ -177,7 +181,7 @@ impl SectionSource for SavedSections {
 }
 
 /// Replaces per-shard state with its saved and restored copy, if the algorithm can spill it.
-fn save_and_restore(step: &dyn ProgramStep, local: &mut ErasedShardState) {
+fn save_and_restore(step: &dyn ProgramStep, local: &mut ErasedShardState, count: &AtomicUsize) {
     let save =
         |local: &ErasedShardState| Some(SavedSections(step.save_shard_state(local)?.iter().map(|s| s.bytes.to_vec()).collect()));
     let Some(mut saved) = save(local) else { return };
@@ -185,6 +189,7 @@ fn save_and_restore(step: &dyn ProgramStep, local: &mut ErasedShardState) {
     assert!(save(&restored) == Some(saved), "the restored state differs");
     assert_eq!(step.reads_columns(&restored), step.reads_columns(local));
     *local = restored;
+    count.fetch_add(1, Ordering::Relaxed);
 }
 
 /// If the step reports that it does not read the columns, asserts that it computes the same partial without them.
