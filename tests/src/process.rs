@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use sheaf_runtime::hold::HOLD_VARIABLE;
 
 /// The interval at which conditions are polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -100,6 +101,13 @@ impl SheafRunner {
         let outcome = run_to_completion(command).succeeded();
         assert!(outcome.stderr.contains("spilling encoded shards"), "nothing spilled:\n{}", outcome.stderr);
         outcome
+    }
+
+    /// Keeps the embedded cluster of `command` from training beyond `step`, until the returned file is removed.
+    pub fn hold_training_at(&self, command: &mut Command, step: u64) -> PathBuf {
+        let file = self.write("hold", &format!("train {step}"));
+        command.env(HOLD_VARIABLE, &file);
+        file
     }
 
     /// Starts a command in the background, with piped output.

@@ -50,13 +50,15 @@ fn prepare_small_group(options: ClusterOptions) -> TestCluster {
     cluster
 }
 
-/// Waits until a job has trained for a few steps, and suspends the only worker, so that the job stays in its training.
-fn hold_in_training(cluster: &mut TestCluster, job: &FollowedJob) {
+/// Submits the job, lets it train for a few steps, and suspends the only worker, so that the job stays in its training.
+fn submit_and_suspend(cluster: &mut TestCluster, arguments: &[&str]) -> FollowedJob {
     cluster.hold_training_at(5);
-    cluster.wait_held(job);
+    let job = cluster.submit("job.yaml", arguments);
+    cluster.wait_held(&job);
     cluster.stop_worker(1);
     cluster.release_hold();
-    assert_eq!(cluster.show_job(job)["phase"], "train", "training finished before the worker was suspended");
+    assert_eq!(cluster.show_job(&job)["phase"], "train", "training finished before the worker was suspended");
+    job
 }
 
 #[track_caller]
@@ -123,8 +125,7 @@ fn a_new_leader_resumes_training_and_fires_each_trigger_once() {
     // The worker and the client know only a follower, which redirects them.
     let follower = cluster.member_address(cluster.other_members(before["leader"].as_u64().unwrap())[0]);
     cluster.start_worker_with(1, WorkerLaunchOptions { join_address: follower.parse().ok(), ..WorkerLaunchOptions::default() });
-    let job = cluster.submit("job.yaml", &["--addr", &follower]);
-    hold_in_training(&mut cluster, &job);
+    let job = submit_and_suspend(&mut cluster, &["--addr", &follower]);
     let times = add_overdue_trigger(&cluster);
     wait_firings(&mut cluster, "started", 1);
 
@@ -152,8 +153,7 @@ fn a_group_of_five_survives_the_loss_of_two_leaders() {
     let mut cluster = TestCluster::start(Path::new(crate::program()), options);
     workload.write(cluster.folder());
     cluster.start_worker(1);
-    let job = cluster.submit("job.yaml", &[]);
-    hold_in_training(&mut cluster, &job);
+    let job = submit_and_suspend(&mut cluster, &[]);
 
     let first = cluster.kill_leader();
     let second = cluster.wait_leader_among(&cluster.other_members(first));
@@ -255,8 +255,7 @@ fn a_running_job_survives_restoring_a_backup_and_a_copy_of_the_store() {
     let (mut cluster, baseline) = start_training_group();
     let before = wait_members(&mut cluster, &[1, 2, 3]);
     cluster.start_worker(1);
-    let job = cluster.submit("job.yaml", &[]);
-    hold_in_training(&mut cluster, &job);
+    let job = submit_and_suspend(&mut cluster, &[]);
     cluster.run(&["cluster", "backup", "state.backup"]).succeeded();
 
     // Lose every process and every state directory, and replace the store by a copy.

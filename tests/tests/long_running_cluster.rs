@@ -95,12 +95,14 @@ fn temporary_files_may_be_cleaned_away() {
 fn shuffle_files_are_removed_after_a_coordinator_crash() {
     let mut cluster = start(ClusterOptions::workers(2));
     let large = format!("SELECT count(*) AS n FROM ({LARGE}) AS x JOIN ({LARGE}) AS y ON x.a = y.b");
+    cluster.hold_query_at(1);
     let mut client = cluster.command(&sql_args(&large, &["--target-partitions", "4"])).stderr(Stdio::null()).spawn().unwrap();
     cluster.wait_until("rows of the join on a worker's disk", |cluster| {
         (!list_shuffle_directories(cluster).is_empty()).then_some(())
     });
     cluster.kill_coordinator();
     assert!(!client.wait().unwrap().success());
+    cluster.release_hold();
     cluster.start_coordinator();
     for number in [1, 2] {
         cluster.wait_joined(number);

@@ -78,9 +78,11 @@ fn a_paused_worker_does_not_abort_a_step() {
     let setup = ClusterOptions::workers(3).with_slow_workers().without_speculation().with_coordinator_arguments(&arguments);
     let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_job(cluster.folder());
+    cluster.hold_loop_at(2);
     let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 4);
+    cluster.wait_held(&job);
     cluster.stop_worker(1);
+    cluster.release_hold();
     // The other workers notice nothing if they have already fetched their partials of the current step.
     let deadline = Instant::now() + Duration::from_secs(9);
     cluster.wait_until("the keep-alive timeout to expire", |cluster| {

@@ -200,7 +200,6 @@ fn reruns_paranoid_mode_and_spilling_give_the_same_model() {
 #[ignore = "full tier"]
 fn a_worker_killed_while_training_changes_nothing() {
     let sheaf = create_runner(ROWS);
-    // Paranoid workers reload dropped shards in every step, so training lasts long enough for the kill to hit it.
     sheaf.write("job.yaml", &job("killed", 64, "label", LOGISTIC));
     let plain = hashes(&sheaf, "a", &sheaf.run_job("job.yaml", "a", &["--workers", "1"]));
     let arguments =
@@ -209,12 +208,14 @@ fn a_worker_killed_while_training_changes_nothing() {
     let log = sheaf.folder().join("progress.txt");
     command.stdout(std::process::Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
     command.env("SHEAF_LOG", "warn");
+    let hold = sheaf.hold_training_at(&mut command, 5);
     let child = command.spawn().unwrap();
     let pids = wait_for("the worker processes", || std::fs::read_to_string(sheaf.folder().join("pids")).ok());
     let victim: u32 = pids.lines().nth(1).unwrap().parse().unwrap();
-    wait_for("training", || std::fs::read_to_string(&log).unwrap().contains("train").then_some(()));
+    wait_for("training", || hold.with_extension("reached").exists().then_some(()));
     send_signal(victim, Signal::KILL);
     wait_for("the worker to exit", || (!is_running(victim)).then_some(()));
+    std::fs::remove_file(hold).unwrap();
     let outcome = wait_for_output(child).succeeded();
     assert_eq!(hashes(&sheaf, "b", &outcome), plain);
     let log = std::fs::read_to_string(&log).unwrap();

@@ -176,14 +176,12 @@ fn ticks(pid: u32) -> u64 {
 #[test]
 fn ctrl_c_stops_the_work() {
     let mut cluster = cluster();
-    // Use many small pieces of work, because DataFusion can only cancel between batches.
-    let repeats = if cfg!(debug_assertions) { 30 } else { 150 };
-    let step = format!("SELECT sum(levenshtein(repeat(city, {repeats}), repeat(part, {repeats}))) AS n FROM t");
-    let endless = vec![step; 90].join(" UNION ALL ");
+    // No build finishes these 3000⁴ rows.
+    let endless = "SELECT max(a.amount * b.amount + c.amount * d.amount) AS n FROM t a, t b, t c, t d";
     let nodes = [cluster.coordinator().pid(), cluster.worker(1).pid(), cluster.worker(2).pid()];
     let used = || nodes.iter().map(|pid| ticks(*pid)).sum::<u64>();
     let before = used();
-    let child = cluster.command(&["sql", &endless, "--table", "t=data/parts/"]);
+    let child = cluster.command(&["sql", endless, "--table", "t=data/parts/"]);
     let child = { child }.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_for("the query to run", || (used() > before + 50).then_some(()));
     send_signal(child.id(), Signal::INT);

@@ -42,7 +42,7 @@ fn cluster(setup: ClusterOptions, rows: usize) -> TestCluster {
     let cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_parts(&cluster.folder().join("data"), 5, rows);
     cluster.write("job.yaml", &job("by-hand", 30));
-    // With paranoid workers, this job outlasts any test.
+    // This job may converge, so a test must hold it.
     cluster.write("endless.yaml", &job("endless", 1_000_000));
     cluster
 }
@@ -176,6 +176,7 @@ fn check_drain(mut cluster: TestCluster) {
 fn jobs_can_be_detached_reattached_canceled_and_retried() {
     let flags = ["--namespace-limit", "team=1", "--namespace-weight", "team=2"];
     let mut cluster = cluster(ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&flags), 3000);
+    cluster.hold_training_at(5);
     check_namespace_limit(&mut cluster);
     let log = cluster.folder().join("said.txt");
     let child = start(&cluster, &["submit", "endless.yaml", "--watch", "--key", "night"], &log);
@@ -245,9 +246,11 @@ fn a_watcher_survives_the_coordinators_restart() {
     let mut cluster = cluster(ClusterOptions::workers(2).with_slow_workers(), 3000);
     let plain = cluster.run(&["run", "job.yaml", "--store", "own", "-o", "json", "--quiet"]).succeeded().sha256();
     let log = cluster.folder().join("said.txt");
+    cluster.hold_training_at(5);
     let child = start(&cluster, &["submit", "job.yaml", "--watch", "-o", "json"], &log);
     wait_for("a phase before the last", || read_text(&log).contains("fit features (3 steps): done").then_some(()));
     cluster.kill_coordinator();
+    cluster.release_hold();
     wait_for("the watcher to notice", || read_text(&log).contains("reconnecting").then_some(()));
     cluster.start_coordinator();
     let outcome = wait_for_output(child);

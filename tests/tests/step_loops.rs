@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use serde_json::Value;
-use sheaf_tests::cluster::{DEFAULT_TIMEOUT, FollowedJob};
+use sheaf_tests::cluster::FollowedJob;
 use sheaf_tests::{ClusterOptions, GroupNetwork, SheafRunner, TestCluster, write_parts};
 
 const TREES: u64 = 100;
@@ -110,22 +110,29 @@ fn faults_in_the_middle_of_a_loop_do_not_change_the_model() {
     let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
     let (killed, paused) = (cluster.wait_joined(1), cluster.wait_joined(2));
+    cluster.hold_loop_at(5);
     let job = cluster.submit("job.yaml", &[]);
 
-    wait_for_loop(&mut cluster, &job);
+    cluster.wait_held(&job);
     cluster.kill_worker(1);
     wait_for_abort(&mut cluster, &format!("{killed} left"));
 
     // The other worker takes over the paused one's shards long before the heartbeat timeout.
-    wait_for_loop(&mut cluster, &job);
+    cluster.hold_loop_at(10);
+    cluster.wait_held(&job);
     cluster.stop_worker(2);
     wait_for_abort(&mut cluster, &format!("{paused} was silent"));
-    cluster.wait_step(&job, job.step() + 1);
+    let step = job.step();
+    cluster.hold_training_at(step + 20);
+    cluster.wait_step(&job, step + 1);
     cluster.resume_worker(2);
 
     cluster.start_worker(4);
-    wait_for_loop(&mut cluster, &job);
+    cluster.wait_joined(4);
+    cluster.hold_loop_at(15);
+    cluster.wait_held(&job);
     cluster.kill_coordinator();
+    cluster.release_hold();
     assert!(!job.has_finished_phase("train"), "training was over before the last fault");
     cluster.start_coordinator();
     assert_eq!(cluster.wait_model(&job), undisturbed);
@@ -143,8 +150,14 @@ fn loops_save_checkpoints_and_admit_a_new_worker() {
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
     cluster.kill_coordinator();
     cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-pointer#2")]);
-    let job = cluster.submit("job.yaml", &[]);
-    cluster.coordinator().wait(DEFAULT_TIMEOUT);
+    // Checkpoints are due by the clock, so allow only a few steps per poll until the second one.
+    let mut step = 1;
+    let job = cluster.submit_and_hold(step);
+    cluster.wait_until("a crash after the second checkpoint", |cluster| {
+        step = (step + 2).min(job.step() + 20);
+        cluster.hold_training_at(step);
+        cluster.coordinator().exit_status()
+    });
     cluster.start_coordinator();
     let find_resumed_step = |_: &mut TestCluster| {
         job.lines().into_iter().find(|line| line.text.starts_with("resuming from the checkpoint")).and_then(|line| line.step)
@@ -175,9 +188,11 @@ fn a_failover_in_the_middle_of_a_loop_does_not_change_the_model() {
     let setup = ClusterOptions::workers(2).with_group(3, GroupNetwork::Loopback).without_speculation();
     let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
     write_job(cluster.folder(), 1_500, "shard_rows: 128");
+    cluster.hold_loop_at(10);
     let job = cluster.submit("job.yaml", &[]);
-    wait_for_loop(&mut cluster, &job);
+    cluster.wait_held(&job);
     cluster.kill_leader();
+    cluster.release_hold();
     let status = cluster.wait_end(&job);
     assert!(status["restarts"].as_u64() >= Some(1), "the job ended before the failover: {status:#}");
     assert_eq!(cluster.model_hash(&status), undisturbed);

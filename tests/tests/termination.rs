@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use sheaf_tests::process::{is_running, send_signal, wait_for, wait_for_output};
 use sheaf_tests::{FEATURES, NONLINEAR_FEATURES, ProcessOutput, SheafRunner, job_text, write_parts};
 
-/// Returns a job that takes many seconds, because paranoid workers reload the shards that they drop in every step.
+/// Returns a job whose training takes many steps.
 fn slow_job(iterations: u32) -> String {
     let parameters = format!("solver: lbfgs, l2: 0.0000001, tolerance: 0.000000000000001, max_iterations: {iterations}");
     job_text("slow", &format!("{NONLINEAR_FEATURES}{FEATURES}"), &parameters)
@@ -24,10 +24,12 @@ fn sheaf() -> SheafRunner {
     sheaf
 }
 
+/// Starts the job, and holds it in its training so that it cannot finish.
 fn start(sheaf: &SheafRunner, more: &[&str]) -> Child {
     let mut arguments = vec!["run", "job.yaml", "--paranoid", "--pid-file", "pids"];
     arguments.extend(more);
     let mut command = sheaf.command(&arguments);
+    sheaf.hold_training_at(&mut command, 5);
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(sheaf.folder().join("log.txt")).unwrap());
     command.spawn().unwrap()
 }
@@ -77,6 +79,7 @@ fn all_workers_are_killed_twice_and_the_model_is_the_same() {
     sheaf.write("short.yaml", &slow_job(20));
     let expected = sheaf.run(&["run", "short.yaml", "--store", "other", "-o", "json", "--quiet"]).succeeded().sha256();
     let mut command = sheaf.command(&["run", "short.yaml", "--paranoid", "--pid-file", "pids", "-o", "json"]);
+    let hold = sheaf.hold_training_at(&mut command, 5);
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(sheaf.folder().join("log.txt")).unwrap());
     let child = command.spawn().unwrap();
     wait_for("the first phase", || read_log(&sheaf).contains("prepare: done").then_some(()));
@@ -90,6 +93,7 @@ fn all_workers_are_killed_twice_and_the_model_is_the_same() {
             now.iter().all(|pid| !killed.contains(pid) && is_running(*pid)).then_some(())
         });
     }
+    std::fs::remove_file(hold).unwrap();
     let outcome = wait_for_output(child);
     assert_eq!(outcome.code, 0, "{}", read_log(&sheaf));
     assert_eq!(outcome.sha256(), expected);

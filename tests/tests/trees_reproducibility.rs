@@ -307,7 +307,7 @@ fn a_worker_killed_and_another_that_joins() {
 #[test]
 #[ignore = "full tier"]
 fn a_killed_coordinator_resumes_from_its_checkpoint() {
-    let mut cluster = cluster(&["--checkpoint-every", "200ms"]);
+    let mut cluster = cluster(&["--checkpoint-every", "1ms"]);
     cluster.hold_training_at(12);
     let job = cluster.submit("job.yaml", &[]);
     for next_step in [Some(30), None] {

@@ -20,12 +20,35 @@ impl TestCluster {
         self.hold_at("fetch 0");
     }
 
-    /// Submits `job.yaml` and waits until it has trained for `step` steps. It then trains on up to `last_step`, so that a
-    /// fault can hit a running step, and the job cannot end before it is released.
-    pub fn submit_and_train(&mut self, step: u64, last_step: u64) -> FollowedJob {
+    /// Keeps the query tasks that workers have started from running.
+    pub fn hold_query_tasks(&self) {
+        self.hold_at("task 0");
+    }
+
+    /// Holds the members of a step loop in the middle of their lease, once they have run `steps` steps of it.
+    pub fn hold_loop_at(&self, steps: u64) {
+        self.hold_at(&format!("loop {steps}"));
+    }
+
+    /// Lets a training job begin its next step, and waits until a worker is held before computing it. The lease of that
+    /// step does not go beyond `last_step`.
+    pub fn hold_within_step(&mut self, job: &FollowedJob, last_step: u64) {
+        self.hold_at(&format!("compute 0\ntrain {last_step}"));
+        self.wait_held(job);
+    }
+
+    /// Submits `job.yaml`, and waits until it is held after `step` steps of training.
+    pub fn submit_and_hold(&mut self, step: u64) -> FollowedJob {
         self.hold_training_at(step);
         let job = self.submit("job.yaml", &[]);
         self.wait_held(&job);
+        job
+    }
+
+    /// Submits `job.yaml` and waits until it has trained for `step` steps. It then trains on up to `last_step`, so that a
+    /// fault can hit a running step, and the job cannot end before it is released.
+    pub fn submit_and_train(&mut self, step: u64, last_step: u64) -> FollowedJob {
+        let job = self.submit_and_hold(step);
         self.hold_training_at(last_step);
         self.wait_step(&job, step + 1);
         job
@@ -37,9 +60,10 @@ impl TestCluster {
         std::fs::rename(staged, self.hold_file()).unwrap();
     }
 
-    /// Waits until the job has stopped at the hold.
+    /// Waits until the job has stopped at the hold's first point.
     pub fn wait_held(&mut self, job: &FollowedJob) {
-        let point = std::fs::read_to_string(self.hold_file()).unwrap();
+        let points = std::fs::read_to_string(self.hold_file()).unwrap();
+        let point = points.lines().next().unwrap();
         let reached = self.hold_file().with_extension("reached");
         self.wait_until(&format!("the job to be held at `{point}`"), |cluster| {
             if let Some(end) = job.end_message() {

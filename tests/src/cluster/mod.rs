@@ -309,6 +309,12 @@ impl TestCluster {
         self.worker(number).signal(Signal::CONT);
     }
 
+    /// Sends SIGTERM to a worker, and waits until it has begun to drain.
+    pub fn begin_drain(&mut self, number: usize) {
+        self.worker(number).signal(Signal::TERM);
+        self.wait_until("the drain to begin", |cluster| cluster.worker(number).read_log().contains("draining: ").then_some(()));
+    }
+
     /// Drains a worker with SIGTERM and waits for it to exit.
     pub fn terminate_worker(&mut self, number: usize) -> ExitStatus {
         let limit = Duration::from_secs(60) + self.setup.drain_timeout.unwrap_or_default();

@@ -30,13 +30,14 @@ pub fn killed_in_every_phase(config: &ScenarioConfig) -> ScenarioMeasurements {
     let mut cluster = TestCluster::start(&config.program, setup);
     workload.write(cluster.folder());
     let mut crashes = CrashSequence { longest_resume_time: Duration::ZERO, measurements: ScenarioMeasurements::new() };
+    let steps = training_losses(&baseline).len() as u64;
+    cluster.hold_training_at((steps / 10).max(3));
     let job = crashes.crash_during_submit(&mut cluster, CRASH_POINTS_BEFORE_TRAINING[0]);
     for (at, point) in CRASH_POINTS_BEFORE_TRAINING.iter().enumerate() {
         crashes.restart_after_crash(&mut cluster, &job, point, CRASH_POINTS_BEFORE_TRAINING.get(at + 1).copied());
     }
-    let steps = training_losses(&baseline).len() as u64;
-    crashes.kill_during_training(&mut cluster, &job, (steps / 10).max(3), None);
-    crashes.kill_during_training(&mut cluster, &job, steps * 6 / 10, Some("within evaluate"));
+    crashes.kill_during_training(&mut cluster, &job, Some(steps * 6 / 10), None);
+    crashes.kill_during_training(&mut cluster, &job, None, Some("within evaluate"));
     for (point, next) in [("within evaluate", Some("after-publish")), ("after-publish", Some("before-end")), ("before-end", None)]
     {
         crashes.restart_after_crash(&mut cluster, &job, point, next);
@@ -100,12 +101,14 @@ impl CrashSequence {
         self.restart(cluster, job, point.strip_prefix("within ").unwrap_or("publish"), next);
     }
 
-    /// Kills the coordinator once training has reached `step`, then restarts it with the crash point `next`.
-    fn kill_during_training(&mut self, cluster: &mut TestCluster, job: &FollowedJob, step: u64, next: Option<&str>) {
-        cluster.hold_training_at(step);
+    /// Kills the coordinator once training is held, then restarts it with the hold `next_step` and the crash point `next`.
+    fn kill_during_training(&mut self, cluster: &mut TestCluster, job: &FollowedJob, next_step: Option<u64>, next: Option<&str>) {
         cluster.wait_held(job);
         cluster.kill_coordinator();
-        cluster.release_hold();
+        match next_step {
+            Some(step) => cluster.hold_training_at(step),
+            None => cluster.release_hold(),
+        }
         let killed_at_step = job.step();
         assert!(!job.has_finished_phase("train"), "training finished before the coordinator was killed");
         self.measurements.push(format!("killed between steps {killed_at_step} and {} of training", killed_at_step + 1));
@@ -189,7 +192,7 @@ pub fn crash_during_checkpoint(config: &ScenarioConfig) -> ScenarioMeasurements 
     let baseline = workload.baseline(config);
     let setup = ClusterOptions::workers(2)
         .with_slow_workers()
-        .with_coordinator_arguments(&["--checkpoint-every", config.pick("100ms", "5s")]);
+        .with_coordinator_arguments(&["--checkpoint-every", config.pick("1ms", "5s")]);
     let mut cluster = TestCluster::start(&config.program, setup);
     workload.write(cluster.folder());
     let mut measurements = ScenarioMeasurements::new();

@@ -176,6 +176,10 @@ pub fn killed_while_preparing(config: &ScenarioConfig) -> ScenarioMeasurements {
     let mut interval = config.pick(Duration::from_millis(25), max_interval);
     let setup = ClusterOptions::workers(0).with_restart_after(Duration::from_millis(200));
     let mut cluster = start_cluster(config, 3, setup, shop);
+    // The short form's query cannot end before its first kills.
+    if config.long.is_none() {
+        cluster.hold_query_at(1);
+    }
     let job = cluster.submit("job.yaml", &[]);
     let (mut rng, mut kills, began) = (ChaosRng::new(4), 0, Instant::now());
     let mut last_kill = Instant::now();
@@ -192,6 +196,9 @@ pub fn killed_while_preparing(config: &ScenarioConfig) -> ScenarioMeasurements {
                 cluster.kill_worker(worker);
                 (kills, last_kill) = (kills + 1, Instant::now());
                 interval = max_interval.min(2 * interval);
+                if config.long.is_none() && kills == min_kills {
+                    cluster.release_hold();
+                }
             }
         }
         std::thread::sleep(POLL_INTERVAL);

@@ -32,7 +32,10 @@ pub fn random_kills(config: &ScenarioConfig) -> ScenarioMeasurements {
     let (mut jobs, mut hits, mut seconds) = (0, 0, 0.0);
     while jobs == 0 || config.long.is_some_and(|long| began.elapsed() < long) {
         let started = Instant::now();
-        let job = cluster.submit("job.yaml", &[]);
+        let job = match config.long {
+            Some(_) => cluster.submit("job.yaml", &[]),
+            None => killer.submit_and_kill_twice(&mut cluster),
+        };
         killer.run_until_job_ends(&mut cluster, &job);
         let status = cluster.show_job(&job);
         assert_matches_baseline(&cluster, &status, &baseline);
@@ -89,6 +92,21 @@ struct RandomKiller {
 }
 
 impl RandomKiller {
+    /// Submits the job and kills two workers within steps, because a short job may end before any random kill.
+    fn submit_and_kill_twice(&mut self, cluster: &mut TestCluster) -> FollowedJob {
+        let job = cluster.submit_and_hold(3);
+        for (victim, next_step) in [(1, 6), (2, 9)] {
+            let worker_id = cluster.wait_joined(victim);
+            cluster.hold_within_step(&job, next_step);
+            self.killed_pids.push(cluster.kill_worker(victim));
+            cluster.wait_until("the loss", |cluster| evidence::is_worker_lost(&cluster.log(), worker_id).then_some(()));
+            cluster.hold_training_at(next_step);
+            cluster.wait_held(&job);
+        }
+        cluster.release_hold();
+        job
+    }
+
     /// Kills workers at random until the job has ended.
     fn run_until_job_ends(&mut self, cluster: &mut TestCluster, job: &FollowedJob) {
         let began = Instant::now();
@@ -117,7 +135,9 @@ pub fn all_workers_lost(config: &ScenarioConfig) -> ScenarioMeasurements {
     let workload = TrainingWorkload { iterations: 2000, ..TrainingWorkload::default() };
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(2).with_slow_workers());
     workload.write(cluster.folder());
+    cluster.hold_training_at(5);
     let (job, began, deadline) = start_training_with_deadline(&mut cluster, config.pick(8, 60));
+    cluster.hold_within_step(&job, workload.late_step());
     let pids = [cluster.kill_worker(1), cluster.kill_worker(2)];
     let reason = cluster.wait_until("the job to report that it is waiting", |cluster| {
         let listed = cluster.list_jobs().into_iter().find(|listed| listed["job"] == job.id.as_str())?;
@@ -166,11 +186,13 @@ pub fn suspended_worker(config: &ScenarioConfig) -> ScenarioMeasurements {
     let baseline = workload.baseline(config);
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(3).with_slow_workers());
     workload.write(cluster.folder());
-    let job = cluster.submit_and_train(3, workload.late_step());
+    let start_step = 4;
+    let job = cluster.submit_and_hold(start_step);
     let worker_id = cluster.wait_joined(2);
-    let (stopped, start_step) = (Instant::now(), job.step());
+    cluster.hold_within_step(&job, workload.late_step());
+    let stopped = Instant::now();
     cluster.stop_worker(2);
-    // The results that the worker sent before it was suspended can complete at most one more step.
+    cluster.hold_training_at(workload.late_step());
     cluster.wait_until("training to continue without the suspended worker", |_| (job.step() >= start_step + 3).then_some(()));
     let gap = stopped.elapsed();
     let is_takeover = |i: &evidence::LoggedSchedulingEvent| {
@@ -223,10 +245,13 @@ pub fn graceful_drain(config: &ScenarioConfig) -> ScenarioMeasurements {
     let baseline = workload.baseline(config);
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(3).with_slow_workers());
     workload.write(cluster.folder());
-    let job = cluster.submit_and_train(3, workload.late_step());
+    let job = cluster.submit_and_hold(3);
     let worker_id = cluster.wait_joined(2);
+    cluster.hold_within_step(&job, workload.late_step());
     let began = Instant::now();
-    let status = cluster.terminate_worker(2);
+    cluster.begin_drain(2);
+    cluster.hold_training_at(workload.late_step());
+    let status = cluster.worker(2).wait(DEFAULT_TIMEOUT);
     let (took, step) = (began.elapsed(), job.step());
     assert_eq!(status.code(), Some(0), "the worker exited with {status}:\n{}", cluster.logs());
     assert!(job.end_message().is_none(), "the fault had no effect: the job ended before the worker exited");
@@ -297,15 +322,15 @@ pub fn worker_joins_during_training(config: &ScenarioConfig) -> ScenarioMeasurem
     let baseline = workload.baseline(config);
     let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(2).with_slow_workers());
     workload.write(cluster.folder());
-    cluster.hold_training_at(5);
-    let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_held(&job);
+    let job = cluster.submit_and_hold(5);
     cluster.start_worker(3);
     let worker_id = cluster.wait_joined(3);
+    let is_ready = format!("worker {worker_id} is ready");
+    cluster.wait_until(&is_ready, |cluster| cluster.log().contains(&is_ready).then_some(()));
     cluster.release_hold();
     let status = cluster.wait_end(&job);
     assert_matches_baseline(&cluster, &status, &baseline);
-    let (is_ready, takes) = (format!("worker {worker_id} is ready"), format!("worker {worker_id} takes"));
+    let takes = format!("worker {worker_id} takes");
     let training_events: Vec<_> = cluster.scheduling_events(&job).into_iter().filter(|i| i.phase == "train").collect();
     let ready = training_events.iter().find(|i| i.kind == "joining" && i.text.starts_with(&is_ready));
     let takeover = training_events.iter().find(|i| i.kind == "moved" && i.text.contains(&takes));

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
+use sheaf_tests::cluster::DEFAULT_TIMEOUT;
 use sheaf_tests::process::wait_for_output;
 use sheaf_tests::{ClusterOptions, TestCluster, write_parts};
 
@@ -63,16 +64,17 @@ fn cluster() -> TestCluster {
     cluster
 }
 
-/// Waits until worker 1 is running a task, drains it, and waits for it to exit.
+/// Waits until a worker is held in a task, drains it, releases the task, and waits for the worker to exit.
 fn drain_during_a_task(cluster: &mut TestCluster, skip: [usize; 2]) {
-    cluster.wait_until("worker 1 to work on a task", |cluster| {
-        let tasks = TaskCounts::from_log(cluster, 1, skip[0]);
-        (tasks.started > tasks.done).then_some(())
+    let worker: usize = cluster.wait_until("a worker to start a task", |cluster| {
+        (1..=2).find(|&worker: &usize| TaskCounts::from_log(cluster, worker, skip[worker - 1]).started > 0)
     });
-    let status = cluster.terminate_worker(1);
+    cluster.begin_drain(worker);
+    cluster.release_hold();
+    let status = cluster.worker(worker).wait(DEFAULT_TIMEOUT);
     assert!(status.success(), "{}", cluster.logs());
-    let tasks = TaskCounts::from_log(cluster, 1, skip[0]);
-    assert!(tasks.done > 0 && tasks.started == tasks.done, "worker 1 left a task unfinished: {tasks:?}\n{}", cluster.logs());
+    let tasks = TaskCounts::from_log(cluster, worker, skip[worker - 1]);
+    assert!(tasks.done > 0 && tasks.started == tasks.done, "a task was left unfinished: {tasks:?}\n{}", cluster.logs());
 }
 
 #[test]
@@ -85,6 +87,7 @@ fn draining_worker_finishes_query_tasks_and_serves_its_shuffle_data() {
     assert!(baseline.queries.len() == 1 && baseline.done >= 6, "{baseline:?}");
 
     let before = count_log_lines(&cluster);
+    cluster.hold_query_tasks();
     let child = cluster.command(&query).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drain_during_a_task(&mut cluster, before);
     assert_eq!(wait_for_output(child).succeeded().stdout, expected);
@@ -106,6 +109,7 @@ fn draining_worker_finishes_the_query_tasks_of_a_job() {
     assert!(baseline.queries.len() == 1 && baseline.done >= 2, "{baseline:?}");
 
     let before = count_log_lines(&cluster);
+    cluster.hold_query_tasks();
     let job = cluster.submit("job.yaml", &[]);
     drain_during_a_task(&mut cluster, before);
     assert_eq!(cluster.wait_model(&job), expected);

@@ -238,6 +238,7 @@ fn wait_for_all(cluster: &mut TestCluster, jobs: &[WatchedJob]) {
 fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
     let mut cluster =
         cluster(ClusterOptions::workers(0).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]));
+    cluster.hold_training_at(3);
     // Submit before any worker starts, so that all jobs begin together. The short jobs follow once all others are
     // training.
     let mut jobs: Vec<WatchedJob> = long_running_learners().iter().map(|learner| WatchedJob::new(&cluster, learner)).collect();
@@ -247,17 +248,17 @@ fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
     let short = short_running_learners().into_iter().filter(|learner| learner.name != "decision_tree");
     jobs.extend(short.map(|learner| WatchedJob::new(&cluster, &learner)));
     wait_for_all(&mut cluster, &jobs);
+    cluster.hold_within_step(&jobs[0].job, 7);
     let killed = cluster.kill_worker(1);
     record_event(&mut jobs, "the kill");
-    // Suspend worker 2, so that no job advances while the new worker starts.
-    cluster.stop_worker(2);
     cluster.start_worker(3);
     let joiner = cluster.wait_joined(3);
     record_event(&mut jobs, "the join");
-    cluster.resume_worker(2);
+    cluster.hold_training_at(7);
     wait_for_all(&mut cluster, &jobs);
     cluster.kill_coordinator();
     record_event(&mut jobs, "the coordinator's crash");
+    cluster.release_hold();
     cluster.start_coordinator();
     let (mut interrupted, mut taken_over) = (0, 0);
     for watched in &jobs {
