@@ -1,4 +1,4 @@
-# Runs both test tiers every night. `.ci/run` runs only the default tier.
+# Runs the release check, with both test tiers, every night. `.ci/run` runs only the default tier.
 name: full tests
 on:
   schedule:
@@ -11,7 +11,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 360
     env:
       CARGO_INCREMENTAL: "0"
     steps:
@@ -30,4 +30,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       # Workers install the lock files of jobs with uv.
       - run: pip install uv
-      - run: cargo test --workspace --locked -- --include-ignored
+      - run: deploy/check_release.py
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: release-check
+          path: target/release-check/*/results.jsonl

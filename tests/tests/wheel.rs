@@ -1,5 +1,5 @@
-//! The Python wheel: it is built, installed in a clean virtual environment, and used outside the repository to run the
-//! demo, the README's examples and the notebooks.
+//! The Python wheel in `SHEAF_TEST_WHEEL`: it is installed in a clean virtual environment, and used outside the
+//! repository to run the demo, the README's examples and the notebooks.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 #[cfg(target_os = "linux")]
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use sheaf_tests::python::{LOCK_FILE, notebook_python};
+use sheaf_tests::tools::report_skip;
 
 /// Runs a command and checks that it succeeds.
 fn run(command: &mut Command) -> Output {
@@ -18,34 +19,17 @@ fn run(command: &mut Command) -> Output {
     output
 }
 
-/// Builds the wheel with the same Cargo profile as these tests, so that nothing is compiled twice.
-fn wheel(root: &Path, into: &Path) -> PathBuf {
-    let exe = std::env::current_exe().unwrap();
-    // The path is `TARGET/PROFILE/deps/NAME`.
-    let profile = exe.ancestors().nth(2).unwrap();
-    let name = if profile.ends_with("release") { "release" } else { "dev" };
-    let mut build = Command::new(notebook_python());
-    build.args(["-m", "maturin", "build", "--locked", "--profile", name, "--out"]).arg(into);
-    build.current_dir(root.join("python"));
-    // Remove the `CARGO_` variables that Cargo sets for tests. They would rerun build scripts such as that of `ring`,
-    // and rebuild everything that depends on them.
-    let cargo_variables = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("CARGO_"));
-    for name in cargo_variables.filter(|name| name != "CARGO_HOME" && name != "CARGO_INCREMENTAL") {
-        build.env_remove(name);
-    }
-    build.env("CARGO_TARGET_DIR", profile.parent().unwrap());
-    run(&mut build);
-    std::fs::read_dir(into).unwrap().next().unwrap().unwrap().path()
-}
-
 #[test]
 #[ignore = "full tier"]
 fn the_wheel_runs_the_demo_and_the_notebooks() {
+    let Some(wheel) = std::env::var_os("SHEAF_TEST_WHEEL").map(PathBuf::from) else {
+        report_skip("needs the absolute path of a wheel in SHEAF_TEST_WHEEL; deploy/check_release.py builds and tests one");
+        return;
+    };
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let (home, work) = (folder.path().join("env"), folder.path().join("work"));
     std::fs::create_dir(&work).unwrap();
-    let wheel = wheel(root, &folder.path().join("wheels"));
     // The distribution named `sheaf` on PyPI is another project, and models logged to MLflow require this one by name.
     let file_name = wheel.file_name().unwrap().to_string_lossy().into_owned();
     assert!(file_name.starts_with(concat!("sheaf_ml-", env!("CARGO_PKG_VERSION"), "-")), "{file_name}");
