@@ -190,13 +190,15 @@ fn find_source_table(
         DatasetSource::Parquet => {
             require(!largest.has_mixed_schemas, "the table's files differ in their schemas, or depend on a Delta log")?;
         }
-        DatasetSource::Csv(_) => {
-            let bytes = largest.units.iter().map(|unit| estimate_parsed_bytes(unit, largest.columns.len())).max().unwrap_or(0);
-            limits.check("csv_unit_bytes", bytes, LimitBound::AtMost(MAX_CSV_UNIT_BYTES), "the CSV records are too long")?;
-        }
+        DatasetSource::Csv(_) => check_csv_units(&largest.units, largest.columns.len(), limits)?,
         _ => return Err("only the query engine reads the table's format"),
     }
     Ok((name.clone(), largest.clone()))
+}
+
+fn check_csv_units(units: &[LoadUnit], columns: usize, limits: &mut LimitChecks) -> InPlaceResult<()> {
+    let bytes = units.iter().map(|unit| estimate_parsed_bytes(unit, columns)).max().unwrap_or(0);
+    limits.check("csv_unit_bytes", bytes, LimitBound::AtMost(MAX_CSV_UNIT_BYTES), "the CSV records are too long")
 }
 
 /// Checks that looking up the rows of `large` in the small tables is cheaper than a shuffle.
@@ -327,6 +329,17 @@ mod tests {
 
     fn units(kept_rows: [u64; 2]) -> [LoadUnit; 2] {
         kept_rows.map(|rows| LoadUnit { file: 0, group: 0, first_row: 0, source_rows: 80, rows, text: None })
+    }
+
+    /// The models on both sides of this limit need large files, so only the full tier pins them.
+    #[test]
+    fn csv_load_units_are_read_in_place_up_to_128_mib() {
+        let max_text_bytes = (128 << 20) - 80 * 4 * 8;
+        for (text_bytes, is_in_place) in [(max_text_bytes, true), (max_text_bytes + 1, false)] {
+            let mut units = units([80, 80]);
+            units[1].text = Some([0, text_bytes]);
+            assert_eq!(check_csv_units(&units, /* columns */ 4, &mut LimitChecks::default()).is_ok(), is_in_place);
+        }
     }
 
     #[test]
