@@ -21,14 +21,17 @@ from pyspark.sql import functions as F
 from pyspark.sql.connect import proto
 from pyspark.sql.connect.proto.base_pb2_grpc import SparkConnectServiceStub
 from pyspark_case import SessionCase
-from pyspark_programs import list_cases
+from pyspark_programs import list_cases, list_random_programs
 from readme_examples import ROOT, find_block
 from standing_cluster import StandingCluster
 
 
 class DataFrames(SessionCase):
-    def test_a_sample_of_the_cases_gives_the_answers_of_spark(self):
-        self.assert_answers_of_spark([case for case in list_cases() if "lambda" not in case][::4])
+    def test_written_cases_give_the_answers_of_spark(self):
+        self.assert_answers_of_spark(list_cases())
+
+    def test_random_programs_give_the_answers_of_spark(self):
+        self.assert_answers_of_spark(list_random_programs())
 
     def test_the_program_of_the_readme(self):
         shutil.copytree(ROOT / "examples/breast-cancer", "examples/breast-cancer")

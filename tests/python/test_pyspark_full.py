@@ -27,12 +27,6 @@ class DataFrames(SessionCase):
                 with self.subTest(name):
                     self.assertEqual(pyspark_docstrings.run_docstring(tests[name]), "")
 
-    def test_written_cases_give_the_answers_of_spark(self):
-        self.assert_answers_of_spark(pyspark_programs.list_cases())
-
-    def test_random_programs_give_the_answers_of_spark(self):
-        self.assert_answers_of_spark(pyspark_programs.list_random_programs())
-
     def test_the_recorded_answers_are_those_of_a_running_spark(self):
         env = {name: value for name, value in os.environ.items() if not re.match("SPARK_(REMOTE|CONNECT)", name)}
         subprocess.run([sys.executable, pyspark_programs.__file__, "answers.jsonl"], env=env, check=True)

@@ -26,8 +26,6 @@ import sheaf.spark.ml
 from sheaf.spark.ml._operator import ESTIMATORS, EVALUATORS, TRANSFORMERS, Model
 from sheaf.spark.ml._saved_kinds import SAVED_KINDS
 
-DEFAULT_TIER = ("logistic_elastic_net", "tree_with_a_separable_class", "invalid_values", "text", "statistics")
-
 
 @contextlib.contextmanager
 def open_session(folder, store=".sheaf", workers=1):
@@ -49,17 +47,14 @@ class SessionCase(program.Case):
         cls.raw = cases.make_rows(cls.spark)
         cls.rows = cases.apply(cls.raw, *cases.encoders())
 
-    def compare_with_spark(self, names):
+
+class Operators(SessionCase):
+    def test_all_operators_match_spark(self):
         recorded = cases.read_recorded()
-        for name in names:
+        for name in cases.CASES:
             with self.subTest(name):
                 actual = cases.to_plain(cases.CASES[name](self.rows))
                 self.assertEqual(cases.list_differences(actual, recorded[name], cases.TOLERANCES.get(name, 1e-5)), [])
-
-
-class Operators(SessionCase):
-    def test_main_operators_match_spark(self):
-        self.compare_with_spark(DEFAULT_TIER)
 
     def test_the_index_of_a_term_matches_spark(self):
         # The results of the same calls in Spark 4.3.

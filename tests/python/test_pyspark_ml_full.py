@@ -1,4 +1,4 @@
-"""All operators of `pyspark.ml`, and Spark's own examples and docstrings. The lists in `pyspark_ml` may only grow."""
+"""Longer tests of `pyspark.ml`, and Spark's own examples and docstrings. The lists in `pyspark_ml` may only grow."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from pyspark.ml.recommendation import ALS
 from pyspark.ml.regression import FMRegressor
 from pyspark.ml.tuning import TrainValidationSplit, TrainValidationSplitModel
 from test_pyspark import SubmitCase
-from test_pyspark_ml import DEFAULT_TIER, SessionCase, open_session
+from test_pyspark_ml import SessionCase, open_session
 
 
 class SparksOwnPrograms(program.Case):
@@ -49,9 +49,6 @@ class SparksOwnPrograms(program.Case):
 
 
 class Operators(SessionCase):
-    def test_other_operators_match_spark(self):
-        self.compare_with_spark(name for name in cases.CASES if name not in DEFAULT_TIER)
-
     def test_centers_are_the_means_of_their_rows(self):
         for learner in (KMeans(k=3), BisectingKMeans(k=3)):
             model = learner.fit(self.rows)

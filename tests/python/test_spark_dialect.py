@@ -45,8 +45,6 @@ class CaseFiles(unittest.TestCase):
 class RecordedAnswers(SparkComparison):
     def test_cases_match_spark(self):
         for topic in list_topics():
-            if topic.endswith("_full"):
-                continue
             with self.subTest(topic):
                 self.compare(read_cases(topic), read_answers(topic))
 

@@ -23,7 +23,7 @@ SELECT k, explode(sequence(min(n), max(n))) FROM t GROUP BY k
 SELECT window.start, window.end, count(*) AS c FROM t GROUP BY window(ts, '1 day', '10 hours', '5 minutes')
 SELECT * FROM (SELECT b, k, i FROM t) PIVOT (count(i) AS c, sum(i) FOR k IN (1 AS one, 3, NULL))
 SELECT * FROM (SELECT id, k, l FROM t) UNPIVOT (v FOR name IN (k, l AS big))
--- One sample of each larger rewrite; edge_cases_full has more.
+-- One sample of each larger rewrite; edge_cases has more.
 each: {rank() OVER (ORDER BY x - x)|rank() OVER (ORDER BY y * 0)|count(*) OVER (PARTITION BY y * 0)|count(*) OVER (PARTITION BY array(y * 0))}
 rejected in quotes: SELECT 'a${absent}b' AS c, '$\{x}' AS z
 SELECT count_if(k IN (SELECT k FROM u)) AS c, avg(int(k IN (SELECT k FROM u))) AS z FROM t
