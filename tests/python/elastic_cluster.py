@@ -10,6 +10,7 @@ import time
 import unittest
 from pathlib import Path
 
+from processes import read_command_lines
 from standing_cluster import StandingCluster
 
 
@@ -30,12 +31,7 @@ class ElasticCluster(StandingCluster):
     def list_launched(self):
         """Returns the IDs of the worker processes that this cluster has launched."""
         expected = ["worker", "--join", ",".join(self.addresses), "--launch"]
-        pids = []
-        for name in filter(str.isdigit, os.listdir("/proc")):
-            with contextlib.suppress(OSError):
-                if Path(f"/proc/{name}/cmdline").read_text(errors="replace").split("\0")[1:5] == expected:
-                    pids.append(int(name))
-        return pids
+        return [pid for pid, arguments in read_command_lines().items() if arguments[1:5] == expected]
 
     def observe(self):
         while not self.stopped.wait(0.1):

@@ -10,6 +10,7 @@ import urllib.request
 import yaml
 from managed_cluster import ROOT, ROWS, ManagedClusterCase, read_example, wait_for
 from mock_server import mock_server
+from processes import read_command_lines
 
 LOCAL = "provider: local\nworkers: {max: 1}\n"
 
@@ -21,7 +22,7 @@ def find_free_port():
 
 class ClusterUp(ManagedClusterCase):
     def list_processes(self):
-        return self.run_program("ps", "-A", "-ww", "-o", "args").stdout
+        return "\n".join(map(" ".join, read_command_lines().values()))
 
     def answer_down(self, answer, code):
         terminal, device = pty.openpty()

@@ -21,6 +21,7 @@ import lightgbm
 import numpy as np
 import pandas as pd
 import pyarrow as pa
+from processes import read_parents
 from program import PROGRAM, stream
 from sklearn import linear_model, metrics
 
@@ -268,7 +269,7 @@ class Remote(unittest.TestCase):
         self.assert_fails("data head wide.yaml --after features --remote", 1, "needs more than 512")
 
         def list_children():
-            return subprocess.run(["pgrep", "-P", str(self.worker.pid)], capture_output=True).stdout
+            return [pid for pid, parent in read_parents().items() if parent == self.worker.pid]
 
         endless = "SELECT max(p.a * q.a * r.a * s.a) AS m FROM t p, t q, t r, t s"
         with subprocess.Popen(

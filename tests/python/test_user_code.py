@@ -12,6 +12,7 @@ from unittest import mock
 
 import numpy as np
 import pandas as pd
+from processes import read_parents
 from program import PROGRAM, Case
 from sklearn.linear_model import LinearRegression
 
@@ -162,7 +163,7 @@ class FeatureStep(Case):
                 wait_until(lambda: run.poll() is not None or (marker.exists() and "\n" in marker.read_text()))
                 self.assertFalse(is_unlocked(marker))
                 supervisor = marker.read_text().split()[0]
-                os.kill(int(subprocess.check_output(["ps", "-o", "ppid=", "-p", supervisor])), signal.SIGKILL)
+                os.kill(read_parents()[int(supervisor)], signal.SIGKILL)
             finally:
                 run.kill()
         wait_until(lambda: is_unlocked(marker))
