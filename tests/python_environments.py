@@ -1,16 +1,20 @@
 """Creates the Python environments of the tests, with the versions that `requirements.lock` pins.
 
 `python3 tests/python_environments.py TARGET_DIRECTORY NAME...` prints the interpreter of each named environment. If
-`SHEAF_PYTHON` is set, that interpreter is checked and used instead.
+`SHEAF_PYTHON` is set, that interpreter is checked and used instead, except for the environments from conda-forge.
 """
 
 import fcntl
 import os
+import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 LOCK_FILE = Path(__file__).resolve().with_name("requirements.lock")
+DEEP_LEARNING_LOCK_FILE = LOCK_FILE.with_name("requirements-deep-learning.lock")
+TORCH_VERSION = re.findall(r"^torch==(\S+)", DEEP_LEARNING_LOCK_FILE.read_text(), re.MULTILINE)[0]
 XGBOOST = "xgboost-cpu" if sys.platform == "linux" else "xgboost"
 PACKAGES = {
     # Reference implementations for exported models and for queries.
@@ -29,8 +33,16 @@ PACKAGES = {
     ),
     # The tests of the web UI, which also need Chromium.
     "browser": "playwright jsonschema pandas pyarrow",
-    # The tests of the providers. The mock of AWS uses the internals of this version of moto.
-    "cloud": "moto[ec2,s3,ssm]==5.2.7 flask flask-cors pyyaml requests",
+    # The tests of the providers. The mock of AWS uses the internals of these versions of moto and botocore.
+    "cloud": "moto[ec2,s3,ssm]==5.2.7 boto3==1.45.11 botocore==1.45.11 flask flask-cors pyyaml requests",
+    "kubernetes": "pyyaml requests",
+    "lightning": "lightning numpy pandas pyarrow requests safetensors",
+}
+# micromamba creates these environments, with packages from conda-forge.
+CONDA_PACKAGES = {
+    "kubernetes": "kubernetes-server=1.34 kubernetes-client=1.34 etcd",
+    # PyPI's PyTorch depends on several gigabytes of CUDA libraries.
+    "lightning": f"pytorch-cpu={TORCH_VERSION}",
 }
 IMPORT_NAMES = {
     "grpcio-status": "grpc_status",
@@ -43,7 +55,7 @@ IMPORT_NAMES = {
 
 def has_packages(python, packages):
     script = "import sys, importlib.util as u; sys.exit(any(u.find_spec(name) is None for name in sys.argv[1:]))"
-    modules = [IMPORT_NAMES.get(package, package.partition("[")[0].replace("-", "_")) for package in packages]
+    modules = [IMPORT_NAMES.get(package, re.split(r"[\[=]", package)[0].replace("-", "_")) for package in packages]
     return subprocess.run([python, "-c", script, *modules], stdout=sys.stderr).returncode == 0
 
 
@@ -52,27 +64,39 @@ def run_setup_command(command, requirement):
         sys.exit(f"failed to create the tests' Python environment, which needs {requirement}")
 
 
+def create_environment(prefix, conda_packages):
+    if prefix.exists():
+        shutil.rmtree(prefix)
+    if conda_packages:
+        create = ["micromamba", "create", "--quiet", "--yes", "--override-channels", "--channel", "conda-forge"]
+        run_setup_command([*create, "--prefix", prefix, "python=3.12", "pip", *conda_packages], "conda-forge")
+    else:
+        run_setup_command([sys.executable, "-m", "venv", prefix], "venv (Debian: python3-venv)")
+
+
 def ensure_environment(target, name):
     """Returns the interpreter of an environment, which is replaced if its packages or the lock file have changed."""
     packages = PACKAGES[name].split()
-    if configured := os.environ.get("SHEAF_PYTHON"):
+    conda_packages = CONDA_PACKAGES.get(name, "").split()
+    constraints = DEEP_LEARNING_LOCK_FILE if name == "lightning" else LOCK_FILE
+    if not conda_packages and (configured := os.environ.get("SHEAF_PYTHON")):
         if not has_packages(configured, packages):
             sys.exit(f"SHEAF_PYTHON is {configured}, which lacks one of {packages}")
         return configured
     venv = target / f"python-{name}"
     python = venv / "bin/python"
     stamp = venv / "installed.txt"
-    expected_stamp = f"{packages}\n{LOCK_FILE.read_text()}"
+    expected_stamp = f"{packages + conda_packages}\n{constraints.read_text()}"
     with venv.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         is_current = stamp.exists() and stamp.read_text() == expected_stamp
         if is_current and python.exists() and has_packages(python, packages):
             return python
-        run_setup_command([sys.executable, "-m", "venv", "--clear", venv], "venv (Debian: python3-venv)")
+        create_environment(venv, conda_packages)
         # Only the modules that a test imports get compiled, on their first import.
         install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
         run_setup_command(
-            [*install, "--constraint", LOCK_FILE, *packages],
+            [*install, "--constraint", constraints, *packages],
             f"PyPI and Python 3.11 or later; or set SHEAF_PYTHON to an interpreter that has {packages}",
         )
         # The stamp is written last, so that an interrupted installation is repeated.

@@ -10,7 +10,6 @@ import json
 import logging
 import re
 import socket
-import sys
 import threading
 from urllib.parse import parse_qsl
 
@@ -33,12 +32,12 @@ REGION = "us-east-1"
 SECRET = "dummy"
 ROLE_KEYS = {"AccessKeyId": "role", "SecretAccessKey": SECRET, "Token": "dummy", "Expiration": "2100-01-01T00:00:00Z"}
 load_model = functools.cache(botocore.session.Session().get_service_model)
-# The two commands of the AWS CLI that the user data runs.
+# The two commands of the AWS CLI that the user data runs. A host hides `/usr/local/bin`, where Python may be.
 AWS_CLI = f"""call() {{ curl -sSf --user cli:{SECRET} --aws-sigv4 "$@"; }}
 [ "$1" != s3 ] || {{ call aws:amz:{REGION}:s3 "$AWS_ENDPOINT_URL/${{3#s3://}}"; exit; }}
 call aws:amz:{REGION}:ssm "$AWS_ENDPOINT_URL/" -H 'X-Amz-Target: AmazonSSM.GetParameter' \\
   -H 'Content-Type: application/x-amz-json-1.1' -d '{{"WithDecryption": true, "Name": "'"$4"'"}}' |
-  {sys.executable} -c 'import json; print(json.loads(input())["Parameter"]["Value"])'"""
+  sed -E 's/.*"Value": ?"([^"]*)".*/\\1\\n/; s/[\\]n/\\n/g'"""
 
 
 def decode(shape, fields, prefix, is_ec2):
@@ -110,6 +109,7 @@ class MockAws:
         # A test replaces this function to inject faults.
         self.intercept = lambda action, parameters, execute: execute()
         self.has_spot_notice = False
+        self.boot_variables = []
         self.role_actions = set()
         self.violations = []
         self.launches = {}
@@ -216,5 +216,5 @@ class MockAws:
                 host.forward(socket.create_server((address.public_ip, 7433)), (interface.private_ip_address, 7433))
         write_script(host.folder / "bin/aws", AWS_CLI)
         (host.folder / "user-data").write_bytes(user_data)
-        host.start("env", "SHEAF_HEALTH_FAILURES=3", "sh", host.folder / "user-data")
+        host.start("env", *self.boot_variables, "sh", host.folder / "user-data")
         return host

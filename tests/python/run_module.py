@@ -3,6 +3,8 @@
 A case whose name ends in `_in_full_tier` runs only with `--full-tier`, and the others only without it. `SHEAF_CASE`
 instead selects the cases of both tiers whose names contain its value. The durations go to standard output, and are also
 appended to the file in `SHEAF_CASE_TIMES` if that is set.
+
+A case that lacks a tool raises `SkipTest`. The Rust test shows the resulting `SKIPPED` line, or fails on it.
 """
 
 import gc
@@ -47,9 +49,11 @@ def main(module, *options):
     gc.freeze()
     gc.enable()
     result = unittest.TextTestRunner(resultclass=TimedResult, warnings="default").run(cases)
+    for case, reason in result.skipped:
+        print(f"SKIPPED {case.id()}: {reason}", file=sys.stderr)
     if not result.wasSuccessful():
         sys.exit(1)
-    if result.testsRun == 0:
+    if result.testsRun == 0 and not result.skipped:
         sys.exit(f"no case of {module} was run; check SHEAF_CASE")
 
 

@@ -1,7 +1,6 @@
 """Machines in Linux namespaces, on a network that has no route to anything else.
 
-A host's `systemctl` is the mock in `deploy/vm/test`, whose `poweroff` only creates a file. The namespaces need
-root, or `sudo` without a password.
+A host's `systemctl` is the mock in `deploy/vm/test`, whose `poweroff` only creates a file.
 """
 
 import contextlib
@@ -11,6 +10,7 @@ import socket
 import subprocess
 import sys
 import threading
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from managed_cluster import ROOT
@@ -19,10 +19,15 @@ HUB_ADDRESS = "172.31.0.1"
 SCRIPTS = ROOT / "deploy/vm/test"
 SEARCH_PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 MARKER = "SHEAF_TEST_IS_ISOLATED"
+PROBE = "nsenter --version; curl --aws-sigv4 probe --version; ip link add type veth"
+REQUIREMENTS = (
+    "this test needs util-linux, iproute2, curl and the right to make network namespaces: run it as root, or allow "
+    "unprivileged user namespaces (sysctl kernel.apparmor_restrict_unprivileged_userns=0)"
+)
 
 
-def isolate_this_process():
-    """Restarts the test run in new namespaces, whose processes all end with it."""
+def isolate_this_process(needs_real_root=False):
+    """Restarts the test run in new namespaces, whose processes all end with it, or skips it if that fails."""
     if MARKER in os.environ:
         return
     setup = f"""mount -n -t tmpfs tmpfs /run; hostname localhost; ip link set lo up
@@ -30,8 +35,15 @@ def isolate_this_process():
         "$@"; exit"""
     unshare = ["unshare", "--net", "--uts", "--pid", "--mount-proc", "--kill-child"]
     kept = [f"{name}={value}" for name, value in os.environ.items() if name.startswith(("SHEAF_", "PYTHON"))]
-    command = ["sudo", "-n", "env", "-i", "PYTHONDONTWRITEBYTECODE=1"] if os.geteuid() else ["env", "-i"]
+    command = ["env", "-i"]
+    if os.geteuid() and needs_real_root:
+        command = ["sudo", "-n", *command, "PYTHONDONTWRITEBYTECODE=1"]
+    elif os.geteuid():
+        unshare.append("--map-root-user")
     command += [*kept, f"{MARKER}=1", f"PATH={SEARCH_PATH}", "HOME=/run", *unshare, "sh", "-ec", setup, "sh"]
+    probe = subprocess.run([*command, "sh", "-ec", PROBE], capture_output=True, text=True)
+    if probe.returncode:
+        raise unittest.SkipTest(f"{REQUIREMENTS} [{probe.stderr.strip()}]")
     os.execvp(command[0], [*command, sys.executable, *sys.orig_argv[1:]])
 
 

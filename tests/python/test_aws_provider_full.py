@@ -66,6 +66,7 @@ class AwsProvider(AwsCase):
         self.file["coordinators"]["count"] = 1
         self.file["workers"]["min"] = 1
         self.file["aws"]["private"] = True
+        self.aws.boot_variables = ["SHEAF_HEALTH_FAILURES=3"]
         self.enterContext(repeating(self.aws.update_hosts))
         self.up(self.file)
         self.wait_for_workers(1)

@@ -23,7 +23,7 @@ PartitionName=all Nodes=ALL Default=YES
 def setUpModule():
     has_tools = all(shutil.which(name, path=SEARCH_PATH) for name in ("slurmctld", "slurmd", "sbatch", "sshd"))
     assert has_tools, "install slurmctld, slurmd, slurm-client and openssh-server"
-    isolate_this_process()
+    isolate_this_process(needs_real_root=True)
 
 
 class CommandProvider(ManagedClusterCase):

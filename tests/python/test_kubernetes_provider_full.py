@@ -1,108 +1,15 @@
 """The provider `kubernetes` against a real API server and controller manager, with RBAC and Pod Security admission."""
 
-import contextlib
-import json
-import subprocess
-import sys
-from pathlib import Path
-
-import mock_kubelet
-import requests
+from kubernetes_case import KINDS, KubernetesCase
 from managed_cluster import (
-    PATIENT_COORDINATORS,
-    PROGRAM,
-    SMALL_WORKERS,
-    ManagedClusterCase,
-    read_example,
     wait_for,
-    write_script,
 )
-from simulated_hosts import HUB_ADDRESS, isolate_this_process, repeating
+from simulated_hosts import isolate_this_process
 
-TOOLS = Path(sys.prefix) / "kubernetes/bin"
-URL = f"https://127.0.0.1:{mock_kubelet.API_PORT}"
-KINDS = "all,pvc,pdb,secrets,configmaps,roles,rolebindings,serviceaccounts,controllerrevisions"
-ETCD_FLAGS = """--unsafe-no-fsync --listen-peer-urls=http://127.0.0.1:2380
-    --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379"""
-SERVER_FLAGS = f"""--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1 --advertise-address={HUB_ADDRESS}
-    --tls-cert-file=api.pem --tls-private-key-file=api.key --token-auth-file=tokens.csv --authorization-mode=RBAC
-    --service-account-key-file=api.pem --service-account-signing-key-file=api.key --service-account-issuer={URL}"""
-MANAGER_FLAGS = """--kubeconfig=kubeconfig --leader-elect=false --secure-port=0
-    --controllers=statefulset,garbagecollector,serviceaccount,pvc-protection,resourcequota"""
+setUpModule = isolate_this_process
 
 
-def setUpModule():
-    if not TOOLS.exists():
-        create = ["micromamba", "create", "--yes", "--override-channels", "--channel", "conda-forge", "--prefix"]
-        subprocess.run([*create, TOOLS.parent, "kubernetes-server=1.34", "kubernetes-client=1.34", "etcd"], check=True)
-    isolate_this_process()
-
-
-class KubernetesProvider(ManagedClusterCase):
-    def setUp(self):
-        super().setUp()
-        self.start_control_plane()
-        self.kubectl("create namespace sheaf")
-        self.kubectl("label namespace sheaf pod-security.kubernetes.io/enforce=restricted")
-        wait_for(lambda: self.call("GET", "serviceaccounts")["items"])
-        forward = f'SHEAF_PROGRAM={PROGRAM} exec {sys.executable} -B {mock_kubelet.__file__} "$@"'
-        write_script(
-            self.folder / "kubectl", f'case "$*" in *port-forward*) {forward};; esac\nexec {TOOLS}/kubectl "$@"'
-        )
-        self.environment["PATH"] = f"{self.folder}:{self.environment['PATH']}"
-        self.enterContext(repeating(mock_kubelet.MockKubelet(self.folder, self.call).update))
-
-    def start_control_plane(self):
-        self.sheaf("pki init")
-        self.sheaf("pki issue --role coordinator --name api --host 127.0.0.1")
-        (self.folder / "tokens.csv").write_text("dummy,admin,1,system:masters\n")
-        config = {
-            "clusters": [{"name": "test", "cluster": {"server": URL, "certificate-authority": "ca.pem"}}],
-            "users": [{"name": "test", "user": {"token": "dummy"}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-            "current-context": "test",
-        }
-        (self.folder / "kubeconfig").write_text(json.dumps(config))
-        self.environment["KUBECONFIG"] = str(self.folder / "kubeconfig")
-        self.session = self.enterContext(requests.Session())
-        self.session.verify = str(self.folder / "ca.pem")
-        self.session.headers["Authorization"] = "Bearer dummy"
-        self.start_server(TOOLS / "etcd", *ETCD_FLAGS.split())
-        server = self.start_server(TOOLS / "kube-apiserver", *SERVER_FLAGS.split())
-
-        def is_ready():
-            assert server.poll() is None, (self.folder / "kube-apiserver.log").read_text()[-2000:]
-            with contextlib.suppress(requests.ConnectionError):
-                return self.session.get(f"{URL}/readyz").ok
-
-        wait_for(is_ready)
-        self.start_server(TOOLS / "kube-controller-manager", *MANAGER_FLAGS.split())
-
-    def call(self, method, path, body=None):
-        headers = {"Content-Type": "application/merge-patch+json"} if method == "PATCH" else {}
-        return self.session.request(method, f"{URL}/api/v1/namespaces/sheaf/{path}", json=body, headers=headers).json()
-
-    def kubectl(self, line):
-        return self.run_program(TOOLS / "kubectl", "--namespace=sheaf", *line.split()).stdout
-
-    def list_workers(self):
-        return self.call("GET", "pods?labelSelector=sheaf-launch,sheaf-cluster!=another")["items"]
-
-    def create_foreign_pod(self):
-        security = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}, "runAsNonRoot": True}
-        security["seccompProfile"] = {"type": "RuntimeDefault"}
-        metadata = {"name": "foreign", "labels": {"sheaf-cluster": "another", "sheaf-launch": "w-1"}}
-        spec = {"containers": [{"name": "other", "image": "other", "securityContext": security}]}
-        self.assertEqual(self.call("POST", "pods", {"metadata": metadata, "spec": spec})["kind"], "Pod")
-
-    def build_file(self):
-        file = read_example("kubernetes") | {"store": "/shared/store", "allow": ["/shared/data"]}
-        file["workers"] |= SMALL_WORKERS
-        file["coordinators"] |= PATIENT_COORDINATORS
-        file["kubernetes"]["container"] = {"volumeMounts": [{"name": "shared", "mountPath": "/shared"}]}
-        file["kubernetes"]["pod"] = {"volumes": [{"name": "shared", "persistentVolumeClaim": {"claimName": "shared"}}]}
-        return file
-
+class KubernetesProvider(KubernetesCase):
     def test_an_idle_cluster_stops_and_up_starts_it_again(self):
         file = self.build_file() | {"shutdown_after_idle": "50s"}
         file["coordinators"]["count"] = 1

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use crate::tools::probe_or_skip;
+
 /// The versions of all Python packages. It is passed to pip as a constraints file.
 pub const LOCK_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/requirements.lock");
 
@@ -60,6 +62,15 @@ pub fn browser_python() -> &'static Path {
 pub fn cloud_python() -> &'static Path {
     static PYTHON: OnceLock<PathBuf> = OnceLock::new();
     PYTHON.get_or_init(|| ensure_environment("cloud"))
+}
+
+/// Returns the interpreter of an environment from conda-forge. Without micromamba, it reports the test as skipped.
+///
+/// # Panics
+/// If the packages are missing and cannot be installed.
+pub fn conda_python_or_skip(name: &str) -> Option<PathBuf> {
+    let requirement = format!("this test needs micromamba (https://mamba.readthedocs.io) to install its `{name}` environment");
+    probe_or_skip("micromamba --version", &requirement).then(|| ensure_environment(name))
 }
 
 /// Returns the interpreter of the named environment, and creates the environment if it is missing or out of date.

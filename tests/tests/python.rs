@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-use sheaf_tests::python::{connect_python, notebook_python};
+use sheaf_tests::python::{browser_python, cloud_python, conda_python_or_skip, connect_python, notebook_python};
+use sheaf_tests::tools::report_skip;
 
 /// Returns the directories of the product's tests and of the package's tests.
 fn list_directories() -> [PathBuf; 2] {
@@ -68,6 +69,7 @@ fn run_in_fork(arguments: &[&str]) {
     let output = String::from_utf8_lossy(&output);
     println!("{output}");
     assert!(output.contains("\nOK") && output.contains("\nexit code 0"), "{arguments:?} failed");
+    report_skipped_cases(&output);
 }
 
 fn passes_with(python: &Path, module: &str) {
@@ -76,6 +78,17 @@ fn passes_with(python: &Path, module: &str) {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(stderr.contains("\nOK"), "{stderr}");
+    report_skipped_cases(&stderr);
+}
+
+fn passes_with_conda(environment: &str, module: &str) {
+    if let Some(python) = conda_python_or_skip(environment) {
+        passes_with(&python, module);
+    }
+}
+
+fn report_skipped_cases(output: &str) {
+    output.lines().filter_map(|line| line.strip_prefix("SKIPPED ")).for_each(report_skip);
 }
 
 #[test]
@@ -116,6 +129,11 @@ fn scripts_and_subqueries_match_duckdb() {
 #[test]
 fn files_of_mixed_writers_give_the_same_values_with_and_without_pruning() {
     passes("test_mixed_tables");
+}
+
+#[test]
+fn models_are_pinned_on_both_sides_of_each_row_preparation_limit() {
+    passes("test_row_preparation");
 }
 
 #[test]
@@ -384,6 +402,11 @@ fn workers_merge_large_partials() {
 }
 
 #[test]
+fn the_release_check_records_and_resumes() {
+    passes("test_release_check");
+}
+
+#[test]
 fn trees_spill_their_state() {
     passes("test_spilling");
 }
@@ -474,13 +497,33 @@ fn torch_jobs_are_validated() {
 }
 
 #[test]
+fn a_lightning_module_follows_its_trainer() {
+    passes_with_conda("lightning", "test_lightning");
+}
+
+#[test]
 fn web_ui_api_matches_its_description() {
     passes("test_ui");
 }
 
 #[test]
+fn a_browser_shows_a_job() {
+    passes_with(browser_python(), "test_ui_browser");
+}
+
+#[test]
 fn provider_local_from_up_to_down() {
     passes("test_cluster_up");
+}
+
+#[test]
+fn provider_aws_launches_a_worker() {
+    passes_with(cloud_python(), "test_aws_provider");
+}
+
+#[test]
+fn provider_kubernetes_launches_a_worker() {
+    passes_with_conda("kubernetes", "test_kubernetes_provider");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use sheaf_tests::python::{browser_python, cloud_python, spark_python};
 
-use super::{passes, passes_with};
+use super::{passes, passes_with, passes_with_conda};
 
 #[test]
 #[ignore = "full tier"]
@@ -301,7 +301,7 @@ fn provider_command_from_up_to_down() {
 #[test]
 #[ignore = "full tier"]
 fn provider_kubernetes_from_up_to_down() {
-    passes_with(cloud_python(), "test_kubernetes_provider_full");
+    passes_with_conda("kubernetes", "test_kubernetes_provider_full");
 }
 
 #[test]
