@@ -5,6 +5,18 @@
 //!
 //! Consecutive small files are sent as one batch. If the table is likely to be read in place, the workers keep what they
 //! read in their input caches, and each gets the part of the table whose shards it is likely to get later.
+//!
+//! | Input | Read by |
+//! |---|---|
+//! | At most 64 files with at most 2 MiB in all, or at most 64 Parquet footers | The coordinator |
+//! | Such CSV files, if they are likely to be read in place | A worker, unless that takes over a second |
+//! | Uncompressed UTF-8 CSV, JSON with one record per line, LIBSVM and Avro | Workers, in ranges of 4 to 128 MiB |
+//! | Compressed or otherwise encoded text, Arrow, and CSV with skipped lines or reordered columns | One worker per file |
+//! | More than 64 Parquet footers, and any footer above 1 MiB in a file above 16 MiB | Workers |
+//!
+//! Ranges fail for CSV with spaces before quotes or undeclared backslash escapes, for indented JSON, and for LIBSVM with
+//! features that the first range lacks. One worker then reads the whole file. The coordinator reads a file itself if no
+//! worker can, or if none runs the same release. It caches the results, except for the footers of local Parquet files.
 
 mod ranges;
 

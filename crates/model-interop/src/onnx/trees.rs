@@ -1,5 +1,8 @@
 //! ONNX export of tree ensembles, as one `TreeEnsembleRegressor` node (`ai.onnx.ml` opset 3).
 //!
+//! Classifiers use it too, because onnxruntime's `TreeEnsembleClassifier` changes its threshold when all leaf values are
+//! positive.
+//!
 //! A numeric split is `x <= threshold` in f32, as in Sheaf, so every row reaches the same leaf.
 //!
 //! A categorical split becomes a split at 0.5 on a derived column, which is 0 for the categories that go left, 1 for
