@@ -7,16 +7,12 @@ use std::process::Stdio;
 
 use serde_json::Value;
 use sheaf_tests::cluster::NodeProcess;
-use sheaf_tests::doc_commands::{install_binary, shell_command};
+use sheaf_tests::doc_commands::{code_blocks, install_binary, shell_command};
 use sheaf_tests::process::run_to_completion;
 
 use super::{MockWebhook, wait_for};
 
 const PAGE: &str = include_str!("../../../docs/guides/production.md");
-
-fn code_blocks<'a>(page: &'a str, kind: &'a str) -> impl Iterator<Item = &'a str> {
-    page.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(kind))
-}
 
 #[track_caller]
 fn run_shell(folder: &Path, line: &str) -> String {
