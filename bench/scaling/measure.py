@@ -4,7 +4,7 @@
     python measure.py PROGRAM [--results FILE] [--parts PART,...]
 
 Needs Linux, `ip` and `tc` from iproute2, an idle machine, and root or `unshare --map-root-user --net`. Prints the
-comparison, and the Markdown tables of docs/operations/scaling.md.
+comparison, and the Markdown tables of README.md and docs/operations/scaling.md.
 
 The parts are `peers` and `trees` (the benchmark), `fit-trees` and `fit-hashed` (the calibration of the cost model), and
 `hashed`, `overhead` and `latency` (further tests of that model). Parts that are not measured come from the
