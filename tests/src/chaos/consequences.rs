@@ -30,7 +30,9 @@ impl InjectedFault {
             ),
             Self::CrashPoint => code == InjectedCrash || Self::NodeLoss.can_cause(code),
             Self::Failover => matches!(code, RaftMemberUnreachable | RaftMembership) || Self::NodeLoss.can_cause(code),
-            Self::StoreOutage => matches!(code, StoreUnavailable | ShardRetried | RecordNotSaved | CleanupFailed),
+            Self::StoreOutage => {
+                matches!(code, StoreUnavailable | ShardRetried | RecordNotSaved | RecordUnreadable | CleanupFailed)
+            }
         }
     }
 }
