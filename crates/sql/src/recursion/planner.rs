@@ -156,7 +156,7 @@ pub(crate) async fn plan_recursion(
     let Some(node) = node.as_any().downcast_ref::<RecursionNode>() else { return Ok(None) };
     let state = single_partition_state(session)?;
     let step = planner.create_physical_plan(&node.step, &state).await?;
-    // Work tables cannot be serialized, so empty leaves stand in for them.
+    // Work tables cannot be serialized, so they are replaced by `EmptyExec` placeholders.
     let mut sources = Vec::new();
     let step = step.transform_up(|operator| {
         if let Some(scan) = operator.downcast_ref::<WorkTableExec>() {
