@@ -1,4 +1,4 @@
-"""A test case that compares queries with DuckDB, and counts their work. `NAME.parquet` in its folder is table `NAME`."""
+"""Compares queries with DuckDB, and counts their work. `NAME.parquet` in a case's folder is table `NAME`."""
 
 import json
 import os

@@ -74,6 +74,8 @@ fn comparable_result(cluster: &TestCluster, shown: &Value) -> Value {
     for key in ["job", "params", "phases", "work", "timings"] {
         fields.remove(key).unwrap_or_else(|| panic!("no `{key}` in a result"));
     }
+    // Only the queries that ran since the job last resumed have metrics.
+    fields.remove("query_stages");
     result["model"]["version"].take();
     result
 }

@@ -112,6 +112,11 @@ fn serving_works_with_third_party_clients() {
 }
 
 #[test]
+fn stage_metrics_match_the_sizes_of_files_and_rows() {
+    passes("test_stage_metrics");
+}
+
+#[test]
 fn drift_metrics_match_scipy() {
     passes("test_monitoring");
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
+use sheaf_dataset::query::DISPLAY_TEXT_KEY;
 use sheaf_report::format;
 
 use crate::cli::RowFormat;
@@ -30,6 +31,8 @@ enum WriterState {
     Waiting(OutputSink),
     /// Rows are being buffered for a table.
     Table(OutputSink, FormattedTable),
+    /// The result is shown as this text instead of a table.
+    Text(OutputSink, String),
     /// Rows are written as they arrive.
     Writing(RowWriter<OutputSink>),
     /// The reader closed the pipe, writing failed, or the output is finished.
@@ -75,7 +78,10 @@ impl ResultWriter {
         }
         let WriterState::Waiting(sink) = std::mem::replace(&mut self.state, WriterState::Stopped) else { return Ok(()) };
         self.state = match self.format {
-            RowFormat::Table => WriterState::Table(sink, FormattedTable::new(schema)),
+            RowFormat::Table => match schema.metadata().get(DISPLAY_TEXT_KEY) {
+                Some(text) => WriterState::Text(sink, text.replace(|c: char| c.is_control() && c != '\n', " ")),
+                None => WriterState::Table(sink, FormattedTable::new(schema)),
+            },
             format => {
                 // Escaping formulas may change the schema, so derive it by escaping an empty batch.
                 let schema = match self.csv_safe {
@@ -97,7 +103,7 @@ impl ResultWriter {
                 escape_formulas(batch).map_err(write_error).and_then(|batch| writer.write(&batch))
             }
             WriterState::Writing(writer) => writer.write(batch),
-            WriterState::Waiting(_) | WriterState::Stopped => Ok(()),
+            WriterState::Waiting(_) | WriterState::Text(..) | WriterState::Stopped => Ok(()),
         };
         self.ignore_broken_pipe(result).map(drop)
     }
@@ -116,6 +122,7 @@ impl ResultWriter {
                 let text = format!("{}{}\n", rows_table(&cells, &style), footer(summary));
                 sink.write_all(text.as_bytes()).map_err(write_error).and_then(|()| sink.commit())
             }
+            WriterState::Text(mut sink, text) => writeln!(sink, "{text}").map_err(write_error).and_then(|()| sink.commit()),
             WriterState::Writing(writer) => {
                 warn_if_truncated(summary);
                 writer.finish().and_then(OutputSink::commit)

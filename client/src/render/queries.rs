@@ -166,6 +166,12 @@ pub fn stages_json(stages: &[v1::QueryStage]) -> Value {
             "tasks_done": stage.tasks_done,
             "tasks_running": stage.tasks_running,
             "rows": stage.rows,
+            "seconds": stage.busy_ms as f64 / 1e3,
+            "peak_memory_bytes": stage.peak_memory_bytes,
+            "scanned_bytes": stage.scanned_bytes,
+            "shuffled_bytes": stage.shuffled_bytes,
+            "spilled_bytes": stage.spilled_bytes,
+            "replicated_bytes": stage.replicated_bytes,
             "task_rows": stage.task_rows.map(spread),
             "task_ms": stage.task_ms.map(spread),
         })

@@ -20,6 +20,7 @@ pub async fn run(driver: &mut JobDriver, request: &PredictRequest) -> Result<Dri
         job: NullableField::Present(driver.job.0.clone()),
         phases: Some(timing_report::list_phases(&driver.phase_seconds)),
         work: Some(timing_report::summarize_timings(&driver.timings)),
+        query_stages: driver.context.feeds.timelines.list_query_stages(&driver.job),
         warnings: Some(driver.warnings.clone()),
         ..request.to_result(written.rows, written.path)
     };
@@ -46,6 +47,7 @@ pub async fn run_section(
     result.outputs.get_or_insert_default().push(written.path);
     result.rows.get_or_insert_default().insert(SCORED_ROWS.to_owned(), written.rows);
     result.phases = Some(timing_report::list_phases(&driver.phase_seconds));
+    result.query_stages = driver.context.feeds.timelines.list_query_stages(&driver.job);
     result.work = Some(timing_report::summarize_timings(&driver.timings));
     result.warnings = Some(driver.warnings.clone());
     drift_monitor::report_observation(&driver.context.registry, observation, result).await

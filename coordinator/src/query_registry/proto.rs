@@ -90,6 +90,12 @@ pub(super) fn summarize_stages(progress: QueryProgressSnapshot) -> Vec<v1::Query
         tasks_done: stage_progress.tasks_done,
         tasks_running: stage_progress.running_executors.len() as u32,
         rows: stage_progress.rows,
+        busy_ms: stage_progress.busy_ms,
+        peak_memory_bytes: stage_progress.metrics.peak_memory_bytes,
+        scanned_bytes: stage_progress.metrics.scanned_bytes,
+        shuffled_bytes: stage_progress.metrics.shuffled_bytes,
+        spilled_bytes: stage_progress.metrics.spilled_bytes,
+        replicated_bytes: stage_progress.metrics.replicated_bytes,
         task_rows: stage_progress.task_rows.map(to_spread),
         task_ms: stage_progress.task_ms.map(to_spread),
     };

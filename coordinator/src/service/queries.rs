@@ -13,6 +13,7 @@ use sheaf_job::Job;
 use sheaf_proto::v1::query_service_server::QueryService;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
+use sheaf_query::{DistributedQueryRunner, ExplainMode};
 use sheaf_registry::models::ModelRegistry;
 use sheaf_score::sql_models::pin_models;
 use sheaf_storage::error::DataError;
@@ -120,6 +121,8 @@ struct DecodedQuery {
     max_rows: u64,
     max_bytes: u64,
     explain: bool,
+    /// The `EXPLAIN` keywords that were removed from the statement.
+    explain_mode: Option<ExplainMode>,
 }
 
 impl DecodedQuery {
@@ -130,7 +133,8 @@ impl DecodedQuery {
         code.functions = parse_json("functions", &request.functions)?;
         code.python = parse_json("python section", &request.python)?;
         let params = parse_json("parameters", &request.params)?;
-        let v1::RunQueryRequest { sql, max_rows, max_bytes, explain, partitions, now_ns, .. } = request;
+        let v1::RunQueryRequest { mut sql, max_rows, max_bytes, explain, partitions, now_ns, .. } = request;
+        let explain_mode = ExplainMode::take_from(&mut sql);
         let current_time = || i64::try_from(now().0.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let now_ns = now_ns.unwrap_or_else(current_time);
         // Compute one extra row, to detect whether the result was truncated.
@@ -154,6 +158,7 @@ impl DecodedQuery {
             max_rows: zero_to_unlimited(max_rows),
             max_bytes: zero_to_unlimited(max_bytes),
             explain,
+            explain_mode,
         })
     }
 }
@@ -257,15 +262,20 @@ fn error_end_message(error: &JobError) -> v1::QueryEnd {
 
 /// Runs the query, and sends its rows and progress updates.
 async fn send_rows_and_progress(
-    runner: &dyn QueryRunner,
+    runner: &DistributedQueryRunner,
     query: DecodedQuery,
     responses: &QueryStream,
 ) -> Result<v1::QueryEnd, DataError> {
     let (progress, updates) = watch::channel(QueryProgress::default());
-    let DecodedQuery { request, max_rows, max_bytes, .. } = query;
+    let DecodedQuery { request, max_rows, max_bytes, explain_mode, .. } = query;
     let rows = async {
-        enforce_error_limits(runner, &request, &progress).await?;
-        let result = runner.run(request, progress).await?;
+        let result = match explain_mode {
+            Some(mode) => runner.run_explain(mode, request, progress).await?,
+            None => {
+                enforce_error_limits(runner, &request, &progress).await?;
+                runner.run(request, progress).await?
+            }
+        };
         stream_rows(result, max_rows, max_bytes, responses).await
     };
     tokio::select! {

@@ -10,6 +10,7 @@ use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_proto::v1;
 use sheaf_query::{QueryProgressSnapshot, QueryProgressTracker, QueryWorker, TaskMetricSummary};
 use sheaf_registry::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
+use sheaf_registry::job_result::QueryStageMetrics;
 
 use self::histogram::{ActivityHistogram, LaneKey};
 use crate::clock::now;
@@ -69,7 +70,12 @@ impl JobRecording {
                 tasks: stage.tasks,
                 tasks_done: stage.tasks_done,
                 rows: stage.rows,
-                spilled_bytes: stage.spilled_bytes,
+                seconds: stage.seconds(),
+                peak_memory_bytes: stage.metrics.peak_memory_bytes,
+                scanned_bytes: stage.metrics.scanned_bytes,
+                shuffled_bytes: stage.metrics.shuffled_bytes,
+                spilled_bytes: stage.metrics.spilled_bytes,
+                replicated_bytes: stage.metrics.replicated_bytes,
                 task_rows: stage.task_rows.map(to_array),
                 task_ms: stage.task_ms.map(to_array),
             });
@@ -146,6 +152,28 @@ impl JobTimelines {
         if let Some(recording) = self.lock().jobs.get_mut(job).filter(|recording| recording.queries.len() < MAX_QUERIES) {
             recording.queries.push(progress.clone());
         }
+    }
+
+    /// Returns the metrics of the query stages that a job has run under this leader.
+    pub fn list_query_stages(&self, job: &JobId) -> Vec<QueryStageMetrics> {
+        let trackers = self.lock().jobs.get(job).map(|recording| recording.queries.clone()).unwrap_or_default();
+        let mut stages = Vec::new();
+        for (tracker, query) in trackers.iter().zip(1..) {
+            stages.extend(tracker.snapshot().stages.into_iter().map(|stage| QueryStageMetrics {
+                query,
+                stage: stage.stage,
+                tasks: stage.tasks,
+                rows: stage.rows,
+                seconds: stage.seconds(),
+                peak_memory_bytes: stage.metrics.peak_memory_bytes,
+                scanned_bytes: stage.metrics.scanned_bytes,
+                shuffled_bytes: stage.metrics.shuffled_bytes,
+                spilled_bytes: stage.metrics.spilled_bytes,
+                replicated_bytes: stage.metrics.replicated_bytes,
+                plan: stage.metrics.plan,
+            }));
+        }
+        stages
     }
 
     /// Records work that a worker has just finished.

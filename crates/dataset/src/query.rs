@@ -24,6 +24,9 @@ use tokio::sync::watch;
 
 pub use self::errors::{INPUT_CHANGED_PREFIX, to_data_error};
 
+/// The key, in the metadata of a result's schema, of a text that a terminal shows instead of a table.
+pub const DISPLAY_TEXT_KEY: &str = "sheaf.display_text";
+
 /// An ad-hoc query.
 #[derive(Debug, Clone, Default)]
 pub struct QueryRequest {

@@ -42,6 +42,7 @@ mod codec;
 mod commit_markers;
 mod config;
 mod executor;
+mod explain;
 mod external_sort;
 mod idle_polling;
 mod joins;
@@ -60,6 +61,7 @@ mod size_estimate;
 mod small_broadcasts;
 mod spare_slots;
 mod spill_file;
+mod stage_metrics;
 mod stage_reuse;
 mod task_attempts;
 mod task_memory;
@@ -85,10 +87,12 @@ pub use crate::shuffle::fetch_proxy::{ShufflePeer, ShufflePeerConnector, shuffle
 use crate::task_memory::MemoryMode;
 pub use crate::task_memory::QueryMemory;
 pub use executor::{ExecutorOptions, QueryExecutor};
+pub use explain::ExplainMode;
 pub use prepare::PrepareQueryOptions;
 pub use progress::{QueryProgressSnapshot, QueryProgressTracker, QueryStageProgress, StageState, TaskMetricSummary};
 pub use scheduler::{QueryScheduler, QuerySignal};
 pub use scheduler_auth::QueryWorker;
+pub use stage_metrics::StageMetrics;
 
 /// The coordinator's entry point for running distributed queries. Cheap to clone.
 #[derive(Clone)]

@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(crate) use graph::collect_stage_progress;
 use sheaf_storage::error::DataError;
 
+use crate::stage_metrics::StageMetrics;
+
 /// A shared handle to the progress of one query, across all of its attempts. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct QueryProgressTracker(Arc<Mutex<QueryProgressSnapshot>>);
@@ -95,8 +97,8 @@ pub struct QueryStageProgress {
     pub task_rows: Option<TaskMetricSummary>,
     /// The distribution of task run times. A running task is included once it has outlasted all finished ones.
     pub task_ms: Option<TaskMetricSummary>,
-    /// The bytes that the operators of the finished tasks spilled to disk.
-    pub spilled_bytes: u64,
+    /// The memory, bytes and operators of the finished tasks.
+    pub metrics: StageMetrics,
     /// The period in which each executor had tasks, by executor ID.
     pub executors: BTreeMap<String, ExecutorSpan>,
 }
@@ -173,6 +175,13 @@ impl QueryProgressSnapshot {
             stage.state = StageState::Stopped;
             stage.running_executors.clear();
         }
+    }
+}
+
+impl QueryStageProgress {
+    /// Returns the total duration of the finished tasks.
+    pub fn seconds(&self) -> f64 {
+        self.busy_ms as f64 / 1e3
     }
 }
 

@@ -41,6 +41,7 @@ use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::placement::TaskPlacement;
 use crate::progress::graph::task_rows;
 use crate::scheduler_handle::SchedulerHandle;
+use crate::stage_metrics::ReportedMetrics;
 use crate::stage_reuse::ReusingStagePlanner;
 use crate::task_attempts::TaskAttempts;
 use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
@@ -270,7 +271,12 @@ impl QueryScheduler {
         tracker: &QueryProgressTracker,
     ) -> Result<RunningQuery, DataError> {
         let id = JobId::from(self.query_ids.next_id().await);
-        let config = Arc::new(context.copied_config().with_extension(Arc::new(TaskAttempts::new(tracker.clone()))));
+        let config = Arc::new(
+            context
+                .copied_config()
+                .with_extension(Arc::new(TaskAttempts::new(tracker.clone())))
+                .with_extension(Arc::new(ReportedMetrics::default())),
+        );
         let graph = run_blocking(|| {
             let (scheduler, session, planner) = (&self.server.scheduler_id, context.session_id(), &mut ReusingStagePlanner);
             StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)

@@ -29,6 +29,7 @@ use super::{WORKER_LOCAL_ERROR_PREFIX, parse_task_error};
 use crate::idle_polling::IDLE_HEADER;
 use crate::placement::{TaskPlacement, find_requirement};
 use crate::scheduler_handle::SchedulerHandle;
+use crate::stage_metrics::ReportedMetrics;
 use crate::task_attempts::TaskAttempts;
 
 /// Time for which a worker gets no tasks after a worker-local failure.
@@ -74,16 +75,17 @@ pub(super) struct GuardedScheduler {
 }
 
 impl GuardedScheduler {
-    /// Drops the reports of tasks whose speculative twins count instead.
+    /// Drops the reports of tasks whose speculative twins count instead, and records the metrics of the others.
     async fn admit_reports(&self, reports: Vec<TaskStatus>) -> Vec<TaskStatus> {
         let mut admitted = Vec::new();
-        for report in reports {
+        for mut report in reports {
             let queries = self.server.state.task_manager.get_running_job_cache();
             if let Some((_, query)) = queries.iter().find(|(id, _)| id.as_str() == report.job_id) {
                 let mut graph = query.execution_graph.write().await;
                 if TaskAttempts::of(&graph).is_some_and(|attempts| !attempts.admit_report(&mut graph, &report)) {
                     continue;
                 }
+                graph.session_config().get_extension::<ReportedMetrics>().unwrap_or_default().take_from(&mut report);
             }
             admitted.push(report);
         }

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use ballista_executor::runtime_cache::MemoryPoolPolicy;
 use datafusion::common::Result;
-use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use datafusion::execution::memory_pool::{
+    FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation, PeakRecordingPool,
+};
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::prelude::SessionConfig;
 use sheaf_sql::physical::QuerySettings;
@@ -117,7 +119,9 @@ impl TaskMemory {
             base.disk_manager
                 .set_max_spill_merge_fan_in((lease.bytes / lease.slots / BYTES_PER_MERGED_FILE).max(MIN_MERGED_FILES));
             let pool = TaskPool { pool: FairSpillPool::new(lease.bytes / lease.slots * slots), _lease: lease };
-            RuntimeEnvBuilder::from_runtime_env(&base).with_memory_pool(Arc::new(pool)).build_arc()
+            RuntimeEnvBuilder::from_runtime_env(&base)
+                .with_memory_pool(Arc::new(PeakRecordingPool::new(Arc::new(pool))))
+                .build_arc()
         })
     }
 

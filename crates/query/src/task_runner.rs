@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,8 +16,9 @@ use ballista_core::serde::protobuf::{RuntimeStatsReport, ShuffleWritePartition, 
 use ballista_executor::execution_engine::{DefaultExecutionEngine, ExecutionEngine, QueryStageExecutor};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::PeakRecordingPool;
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::prelude::SessionConfig;
 use sheaf_dataset::query::INPUT_CHANGED_PREFIX;
 use sheaf_errors::UserCodeError;
@@ -34,7 +35,8 @@ use crate::shuffle::fetch_proxy::FetchProxyPool;
 use crate::shuffle::local_read::LocalShuffleLinker;
 use crate::shuffle::replication::ShuffleReplicas;
 use crate::spare_slots::TaskSlots;
-use crate::workarounds::cancellable_exec::make_cancellable;
+use crate::stage_metrics::StageMetrics;
+use crate::workarounds::cancellable_exec::{ExecutedPlan, make_cancellable};
 use crate::workarounds::large_blocks::stream_large_blocks;
 
 /// Delay before a transient failure is reported for retry. It gives the coordinator time to detect a lost worker.
@@ -119,9 +121,11 @@ impl ExecutionEngine for SheafExecutionEngine {
         // Prepare the plan for this worker: substitute faster operators, stream oversized shuffle blocks, and add
         // cancellation checks.
         let block_bytes = settings.map(|s| s.block_bytes).filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
+        let executed = ExecutedPlan::default();
         let plan = make_cancellable(
             stream_large_blocks(substitute_operators(plan)?, block_bytes, work_dir, &self.fetch_proxies)?,
             &token,
+            &executed,
         )?;
         let stage_dir = Path::new(work_dir).join(&job).join(stage_id.to_string());
         let inner =
@@ -129,13 +133,28 @@ impl ExecutionEngine for SheafExecutionEngine {
         let replicas = replica_dir.is_some().then(|| self.replicas.clone());
         let (wake_signal, memory) = (Arc::clone(&self.wake_signal), Arc::clone(&self.memory));
         let slots = settings.is_some_and(|s| s.uses_python).then(|| Arc::clone(&self.slots));
-        Ok(Arc::new(TaskRunner { inner, token, wake_signal, memory, slots, replicas, job, stage_id, stage_dir }))
+        Ok(Arc::new(TaskRunner {
+            inner,
+            executed,
+            metrics: OnceLock::new(),
+            token,
+            wake_signal,
+            memory,
+            slots,
+            replicas,
+            job,
+            stage_id,
+            stage_dir,
+        }))
     }
 }
 
 /// Executes one task of a query stage.
 struct TaskRunner {
     inner: Arc<dyn QueryStageExecutor>,
+    executed: ExecutedPlan,
+    /// The metrics, once the task has succeeded.
+    metrics: OnceLock<StageMetrics>,
     token: CancellationToken,
     wake_signal: Arc<Notify>,
     memory: Arc<TaskMemory>,
@@ -191,27 +210,24 @@ impl QueryStageExecutor for TaskRunner {
             Ok(partitions) => partitions,
             Err(error) => return Err(self.classify_error(error).await),
         };
-        if let Some(replicas) = &self.replicas {
-            for file in output_files(&self.stage_dir, &partitions) {
+        let mut metrics = self.executed.get().map(|plan| StageMetrics::from_plan(plan.as_ref())).unwrap_or_default();
+        let pool = PeakRecordingPool::from_pool(context.memory_pool().as_ref());
+        metrics.peak_memory_bytes = pool.map_or(0, PeakRecordingPool::peak_reserved) as u64;
+        for file in output_files(&self.stage_dir, &partitions) {
+            let bytes = file.metadata()?.len();
+            metrics.shuffled_bytes += bytes;
+            if let Some(replicas) = &self.replicas {
                 replicas.upload(&self.job, self.stage_id, &self.stage_dir, &file).await.map_err(to_task_error)?;
+                metrics.replicated_bytes += bytes;
             }
         }
+        self.metrics.get_or_init(|| metrics);
         tracing::debug!(query = self.job, stage = self.stage_id, task = task_id, "query task done");
         Ok(partitions)
     }
 
-    /// Returns only the task's total spill, if any, as one set. Ballista's scheduler discards the status of a task that
-    /// has a different number of sets than its siblings, as happens with the operators of a UNION.
     fn collect_plan_metrics(&self) -> Vec<MetricsSet> {
-        let operators = self.inner.collect_plan_metrics();
-        // This omits the shuffle writer's `spill_bytes`: it flushes its small buffer however much memory is free.
-        let bytes: usize = operators.iter().filter_map(MetricsSet::spilled_bytes).sum();
-        if bytes == 0 {
-            return Vec::new();
-        }
-        let total = ExecutionPlanMetricsSet::new();
-        MetricBuilder::new(&total).spilled_bytes(/* partition */ 0).add(bytes);
-        vec![total.clone_inner()]
+        self.metrics.get().map(StageMetrics::encode).into_iter().collect()
     }
 
     fn collect_runtime_stats_reports(&self) -> Vec<RuntimeStatsReport> {

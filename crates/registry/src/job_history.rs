@@ -245,8 +245,18 @@ pub struct SqlStageSummary {
     pub tasks_done: u32,
     /// The number of rows that they produced.
     pub rows: u64,
-    /// The bytes that their operators spilled to disk.
+    /// The total duration of the finished tasks.
+    pub seconds: f64,
+    /// The most memory that the operators of one task reserved at once.
+    pub peak_memory_bytes: u64,
+    /// The bytes read from the files of tables.
+    pub scanned_bytes: u64,
+    /// The bytes written to shuffle files for later stages.
+    pub shuffled_bytes: u64,
+    /// The bytes that operators spilled to disk.
     pub spilled_bytes: u64,
+    /// The bytes of shuffle files that were copied to the store.
+    pub replicated_bytes: u64,
     /// The minimum, median and maximum number of rows per task.
     pub task_rows: Option<[u64; 3]>,
     /// The minimum, median and maximum duration of a task.

@@ -40,7 +40,7 @@ pub use self::model::{
     FeatureRanking, ModelIdentity, PromotionResult, RankingCriterion, RecipeStep, TrainingRecipe, TrainingSummary,
 };
 pub use self::nullable::NullableField;
-pub use self::timing::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
+pub use self::timing::{PhaseDuration, PhaseTiming, QueryStageMetrics, StepTiming, WorkerSkew, WorkerTiming};
 pub use self::tuning::{CrossValidation, EnsembleResult, EnsembleWeight, FoldMetric, TrialResult, TrialState, TuningSummary};
 use crate::observation::MonitoringObservation;
 
@@ -189,6 +189,9 @@ result_structs! {
         /// How the workers spent their time in each phase.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub work: Option<Vec<PhaseTiming>>,
+        /// The stages of the SQL queries that ran since the job last started or resumed.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub query_stages: Vec<QueryStageMetrics>,
         /// The job's warnings.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub warnings: Option<Vec<String>>,

@@ -9,17 +9,24 @@ use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
 use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 
 use super::{ExecutorSpan, QueryStageProgress, StageState, TaskMetricSummary, describe};
+use crate::stage_metrics::{ReportedMetrics, StageMetrics};
 
 /// Returns the progress of a query's stages, sorted by stage number.
 pub(crate) fn collect_stage_progress(graph: &ExecutionGraphBox) -> Vec<QueryStageProgress> {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-    let mut stages: Vec<_> = graph.stages().iter().map(|(number, stage)| stage_progress(*number, stage, now_ms)).collect();
+    let reported = graph.session_config().get_extension::<ReportedMetrics>().unwrap_or_default();
+    let mut stages: Vec<_> =
+        graph.stages().iter().map(|(number, stage)| stage_progress(*number, stage, reported.get(*number), now_ms)).collect();
     stages.sort_by_key(|stage| stage.stage);
     stages
 }
 
 /// Summarizes the tasks of one stage. `now_ms` is the current Unix time in milliseconds.
-fn stage_progress(stage_number: usize, stage: &ExecutionStage, now_ms: u128) -> QueryStageProgress {
+fn stage_progress(stage_number: usize, stage: &ExecutionStage, mut metrics: StageMetrics, now_ms: u128) -> QueryStageProgress {
+    // The files of the last stage are the result.
+    if stage.output_links().is_empty() {
+        metrics.shuffled_bytes = 0;
+    }
     let (state, tasks) = match stage {
         ExecutionStage::UnResolved(_) => (StageState::Waiting, 0),
         ExecutionStage::Resolved(stage) => (StageState::Running, stage.partitions),
@@ -61,19 +68,9 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, now_ms: u128) -> 
         busy_ms,
         task_rows: TaskMetricSummary::from_values(rows),
         task_ms: TaskMetricSummary::from_values(durations_ms),
-        spilled_bytes: count_spilled_bytes(stage),
+        metrics,
         executors: collect_executor_spans(stage, now_ms),
     }
-}
-
-fn count_spilled_bytes(stage: &ExecutionStage) -> u64 {
-    let metrics = match stage {
-        ExecutionStage::Running(stage) => stage.stage_metrics.as_deref().unwrap_or_default(),
-        ExecutionStage::Failed(stage) => stage.stage_metrics.as_deref().unwrap_or_default(),
-        ExecutionStage::Successful(stage) => stage.stage_metrics.as_slice(),
-        ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) => return 0,
-    };
-    metrics.first().and_then(|totals| totals.spilled_bytes()).unwrap_or(0) as u64
 }
 
 fn collect_executor_spans(stage: &ExecutionStage, now_ms: u128) -> BTreeMap<String, ExecutorSpan> {

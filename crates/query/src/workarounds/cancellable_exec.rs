@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -40,9 +40,17 @@ const STACK_RESERVE: usize = 1 << 20;
 /// The size of an additional stack segment, in bytes.
 const STACK_SEGMENT: usize = 8 << 20;
 
+/// The input of a shuffle writer, once it has started. Ballista rebuilds the operators of the plan that it is given, so
+/// only these have metrics.
+pub(crate) type ExecutedPlan = Arc<OnceLock<Arc<dyn ExecutionPlan>>>;
+
 /// Makes a shuffle writer's plan cancellable by wrapping its leaves, its joins and the writer's direct inputs.
-pub(crate) fn make_cancellable(writer: Arc<dyn ExecutionPlan>, token: &CancellationToken) -> Result<Arc<dyn ExecutionPlan>> {
-    let wrap_input = |input| Arc::new(CancellableExec { input, token: token.clone() }) as Arc<dyn ExecutionPlan>;
+pub(crate) fn make_cancellable(
+    writer: Arc<dyn ExecutionPlan>,
+    token: &CancellationToken,
+    executed: &ExecutedPlan,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let wrap_input = |input| Arc::new(CancellableExec { input, token: token.clone(), executed: None }) as Arc<dyn ExecutionPlan>;
     let mut operator_count = 0_usize;
     let mut wrap = |node: Arc<dyn ExecutionPlan>| {
         // This operator reads the configuration of its scan, so the wrapper of the scan moves above it.
@@ -64,9 +72,10 @@ pub(crate) fn make_cancellable(writer: Arc<dyn ExecutionPlan>, token: &Cancellat
             false => Transformed::no(node),
         })
     };
-    let mut inputs = Vec::new();
+    let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
     for child in writer.children() {
-        inputs.push(wrap_input(Arc::clone(child).transform_up(&mut wrap)?.data));
+        let input = Arc::clone(child).transform_up(&mut wrap)?.data;
+        inputs.push(Arc::new(CancellableExec { input, token: token.clone(), executed: Some(Arc::clone(executed)) }));
     }
     writer.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }
@@ -76,11 +85,13 @@ pub(crate) fn make_cancellable(writer: Arc<dyn ExecutionPlan>, token: &Cancellat
 struct CancellableExec {
     input: Arc<dyn ExecutionPlan>,
     token: CancellationToken,
+    /// Present in the outermost wrapper.
+    executed: Option<ExecutedPlan>,
 }
 
 impl CancellableExec {
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        Ok(Self { input, token: self.token.clone() })
+        Ok(Self { input, token: self.token.clone(), executed: self.executed.clone() })
     }
 }
 
@@ -102,6 +113,9 @@ impl ExecutionPlan for CancellableExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        if let Some(executed) = &self.executed {
+            executed.get_or_init(|| Arc::clone(&self.input));
+        }
         let input = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || self.input.execute(partition, context))?;
         Ok(Box::pin(CancellableStream { input, token: self.token.clone(), last_yield: Instant::now() }))
     }

@@ -25,6 +25,34 @@ result_structs! {
         pub rows: Option<u64>,
     }
 
+    /// The work of one stage of a job's SQL query.
+    #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct QueryStageMetrics {
+        /// The number of the query within the job, from 1.
+        pub query: u32,
+        /// The number of the stage within the query.
+        pub stage: u32,
+        /// The number of tasks.
+        pub tasks: u32,
+        /// The number of rows that they produced.
+        pub rows: u64,
+        /// The total duration of the finished tasks.
+        pub seconds: f64,
+        /// The most memory that the operators of one task reserved at once.
+        pub peak_memory_bytes: u64,
+        /// The bytes read from the files of tables.
+        pub scanned_bytes: u64,
+        /// The bytes written to shuffle files for later stages.
+        pub shuffled_bytes: u64,
+        /// The bytes that operators spilled to disk.
+        pub spilled_bytes: u64,
+        /// The bytes of shuffle files that were copied to the store.
+        pub replicated_bytes: u64,
+        /// The operators of one task, one per line. The text may change between releases.
+        pub plan: String,
+    }
+
     /// How the workers spent their time in one phase. Times and counts are summed over all workers.
     #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
     #[serde(default)]

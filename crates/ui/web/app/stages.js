@@ -1,7 +1,7 @@
 // The stages of a distributed query, as table columns and as a graph.
 import { html } from "../vendor/preact.js";
 import { badge, empty, meter, row, small, spacer } from "./components.js";
-import { duration, number } from "./format.js";
+import { bytes, duration, number } from "./format.js";
 
 const NODE = { width: 230, height: 128, gapX: 48, gapY: 16 };
 
@@ -22,6 +22,18 @@ export const STAGE_COLUMNS = [
   ["State", (stage) => badge(stage.state)],
   ["Tasks", taskMeter],
   ["Rows", (stage) => number(stage.rows), "number"],
+  ["Task time", (stage) => duration(1000 * stage.seconds), "number"],
+  [
+    "Peak memory",
+    (stage) => [bytes(stage.peak_memory_bytes), small(`${bytes(stage.spilled_bytes)} spilled`)],
+    "number",
+  ],
+  ["Scanned", (stage) => bytes(stage.scanned_bytes), "number"],
+  [
+    "Shuffled",
+    (stage) => [bytes(stage.shuffled_bytes), small(`${bytes(stage.replicated_bytes)} replicated`)],
+    "number",
+  ],
   ["Row skew", (stage) => skew(stage.task_rows, number), "number"],
   ["Time skew", (stage) => skew(stage.task_ms, duration), "number"],
 ];

@@ -25,7 +25,7 @@ import {
   table,
   tabs,
 } from "../components.js";
-import { bytes, duration, money, number, runTime, time, workerTime } from "../format.js";
+import { duration, money, number, runTime, time, workerTime } from "../format.js";
 import { modelUrl, navigate, param, url } from "../router.js";
 import { STAGE_COLUMNS, skewNote } from "../stages.js";
 import { timelineView } from "../timeline.js";
@@ -91,11 +91,7 @@ const Stages = ({ path, seconds }) =>
       "",
       table(
         stages,
-        [
-          ["Stage", (stage) => `${stage.query}.${stage.stage}`],
-          ...STAGE_COLUMNS,
-          ["Spill", (stage) => bytes(stage.spilled_bytes), "number"],
-        ],
+        [["Stage", (stage) => `${stage.query}.${stage.stage}`], ...STAGE_COLUMNS],
         "This job has run no distributed SQL. `sheaf plan` shows how it reads its tables.",
       ),
       stages.total > 0 && skewNote(),
