@@ -25,6 +25,7 @@ use crate::sort_keys::check_comparable;
 use crate::types::list_of;
 use AggregateKind as Kind;
 use accumulator::GroupStates;
+pub use call::{AggregateCall, ItemSelection};
 pub use rewrite::{inline_aggregate_order, inline_window_options};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

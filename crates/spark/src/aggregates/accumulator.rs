@@ -34,7 +34,7 @@ impl GroupStates {
     }
 
     pub(super) fn into_single_group(self) -> SingleGroup {
-        SingleGroup { call: self.call, state: self.initial, retracts: self.retracts }
+        SingleGroup { call: self.call, state: self.initial, retracts: self.retracts, last_result: None }
     }
 
     fn grow(&mut self, group_count: usize) {
@@ -123,15 +123,28 @@ pub(super) struct SingleGroup {
     call: AggregateCall,
     state: GroupState,
     retracts: bool,
+    /// The result of a sliding sketch, which stays valid until a distinct hash enters or leaves the frame.
+    last_result: Option<ScalarValue>,
+}
+
+impl SingleGroup {
+    fn add_rows(&mut self, args: &[ArrayRef], sign: i64) -> Result<()> {
+        let previous_bytes = self.state.heap_bytes();
+        self.call.encode_rows(args, &mut |_, item, weight| self.state.add(item, sign * weight))?;
+        if self.state.heap_bytes() != previous_bytes {
+            self.last_result = None;
+        }
+        Ok(())
+    }
 }
 
 impl Accumulator for SingleGroup {
     fn update_batch(&mut self, args: &[ArrayRef]) -> Result<()> {
-        self.call.encode_rows(args, &mut |_, item, weight| self.state.add(item, weight))
+        self.add_rows(args, 1)
     }
 
     fn retract_batch(&mut self, args: &[ArrayRef]) -> Result<()> {
-        self.call.encode_rows(args, &mut |_, item, weight| self.state.add(item, -weight))
+        self.add_rows(args, -1)
     }
 
     fn supports_retract_batch(&self) -> bool {
@@ -143,7 +156,14 @@ impl Accumulator for SingleGroup {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        ScalarValue::try_from_array(&self.call.evaluate(std::slice::from_ref(&self.state))?, 0)
+        if let Some(result) = &self.last_result {
+            return Ok(result.clone());
+        }
+        let result = ScalarValue::try_from_array(&self.call.evaluate(std::slice::from_ref(&self.state))?, 0)?;
+        if self.retracts && matches!(self.call.empty_state, GroupState::Sketch(_)) {
+            self.last_result = Some(result.clone());
+        }
+        Ok(result)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

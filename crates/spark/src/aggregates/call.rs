@@ -24,8 +24,20 @@ use crate::sort_keys::normalize_floats;
 /// Receives the number of an input row, its encoding and its weight.
 pub(super) type ItemSink<'a> = dyn FnMut(usize, &[u8], i64) -> Result<()> + 'a;
 
+/// The encoded rows of a group that determine a result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ItemSelection {
+    /// The lowest item.
+    Lowest,
+    /// The lowest of the most frequent items.
+    MostFrequent,
+    /// The items at [certain ranks](AggregateCall::percentile_ranks).
+    Percentiles,
+}
+
+/// A call of one of Spark's aggregates. It encodes rows as *items*: byte strings that sort in the order that it needs.
 #[derive(Debug)]
-pub(super) struct AggregateCall {
+pub struct AggregateCall {
     kind: Kind,
     argument_types: Vec<DataType>,
     result_type: DataType,
@@ -98,12 +110,24 @@ impl AggregateCall {
         Ok(call)
     }
 
+    /// Returns the call of the function `name`, if its result depends only on a few items that the caller can select.
+    pub fn with_selection(name: &str, args: &AccumulatorArgs<'_>) -> Result<Option<(Self, ItemSelection)>> {
+        let Some(entry) = super::find_entry(name) else { return Ok(None) };
+        let selection = match entry.kernel {
+            Kind::MaxBy | Kind::MinBy | Kind::AnyValue => ItemSelection::Lowest,
+            Kind::Mode => ItemSelection::MostFrequent,
+            Kind::ContinuousPercentile | Kind::DiscretePercentile => ItemSelection::Percentiles,
+            _ => return Ok(None),
+        };
+        Ok(Some((Self::new(entry, args)?, selection)))
+    }
+
     fn has_frequency(&self) -> bool {
         self.kind == Kind::ContinuousPercentile && self.argument_types.get(2).is_some_and(DataType::is_numeric)
     }
 
     /// Passes the rows that count for this function to `sink`.
-    pub(super) fn encode_rows(&self, args: &[ArrayRef], sink: &mut ItemSink<'_>) -> Result<()> {
+    pub fn encode_rows(&self, args: &[ArrayRef], sink: &mut ItemSink<'_>) -> Result<()> {
         let argument = |index: usize| match &self.argument_types[index] {
             same if same == args[index].data_type() => Ok(Arc::clone(&args[index])),
             other => cast_array(&args[index], other),
@@ -114,14 +138,15 @@ impl AggregateCall {
         let columns = keys.chain([Ok(Arc::clone(&values))]).collect::<Result<Vec<_>>>()?;
         let required = if matches!(self.kind, Kind::MaxBy | Kind::MinBy) { &columns[0] } else { &values };
         let mut rows = (0..values.len()).filter(|&row| !is_null_at(required, row));
-        match self.empty_state {
+        match &self.empty_state {
             GroupState::Count(_) => rows.filter(|&row| values.as_boolean().value(row)).try_for_each(|row| sink(row, &[], 1)),
             GroupState::Moments(_) => {
                 rows.try_for_each(|row| sink(row, &values.as_primitive::<Float64Type>().value(row).to_le_bytes(), 1))
             }
-            GroupState::Sketch(_) => {
+            GroupState::Sketch(sketch) => {
                 let hashes = hash_values(&values)?;
-                rows.try_for_each(|row| sink(row, &hashes.as_primitive::<Int64Type>().value(row).to_le_bytes(), 1))
+                let hashes = hashes.as_primitive::<Int64Type>();
+                rows.try_for_each(|row| sink(row, &sketch.reduce_hash(hashes.value(row) as u64).to_le_bytes(), 1))
             }
             GroupState::Lowest(_) | GroupState::Multiset { .. } => {
                 let encoded = self.converter.convert_columns(&columns)?;
@@ -147,17 +172,26 @@ impl AggregateCall {
             return self.collect(states);
         }
         // Choose some items of each group, and decode them all at once.
-        let (mut chosen, mut lengths, mut ranks) = (Vec::new(), Vec::new(), Vec::new());
+        let mut chosen = Vec::new();
+        let mut totals: Vec<u128> = Vec::new();
         for state in states {
             match self.kind {
                 Kind::Mode => chosen.extend(self.items(state).min_by_key(|(_, count)| Reverse(*count)).map(|(item, _)| item)),
-                Kind::ContinuousPercentile | Kind::DiscretePercentile => self.choose_percentiles(state, &mut chosen, &mut ranks),
+                Kind::ContinuousPercentile | Kind::DiscretePercentile => self.choose_percentiles(state, &mut chosen),
                 _ => chosen.extend(state.items().next().map(|(item, _)| item)),
             }
-            lengths.push(state.items().next().map(|_| self.fractions.len()));
+            totals.push(self.items(state).map(|(_, count)| u128::from(count.unsigned_abs())).sum());
         }
+        self.evaluate_chosen(chosen, &totals)
+    }
+
+    /// Returns one result per group, given the selected items of all groups and the total weight of each group.
+    pub fn evaluate_chosen(&self, chosen: Vec<&[u8]>, totals: &[u128]) -> Result<ArrayRef> {
+        let lengths: Vec<_> = totals.iter().map(|total| (*total > 0).then_some(self.fractions.len())).collect();
         let mut values = self.decode(chosen)?;
         if self.kind == Kind::ContinuousPercentile {
+            let last_ranks = totals.iter().filter_map(|total| total.checked_sub(1));
+            let ranks = last_ranks.flat_map(|last| self.fractions.iter().map(move |fraction| fraction * last as f64));
             let pairs = values.as_primitive::<Float64Type>().values().chunks(2).zip(ranks);
             values = Arc::new(pairs.map(|(pair, rank)| interpolate(pair[0], pair[1], rank)).collect::<Float64Array>());
         }
@@ -197,24 +231,25 @@ impl AggregateCall {
         })
     }
 
-    /// Chooses the item at each discrete percentile, or the two items around each continuous one, with its zero-based rank.
-    fn choose_percentiles<'a>(&self, state: &'a GroupState, chosen: &mut Vec<&'a [u8]>, ranks: &mut Vec<f64>) {
+    fn choose_percentiles<'a>(&self, state: &'a GroupState, chosen: &mut Vec<&'a [u8]>) {
         let (mut total, mut cumulative) = (0_u128, Vec::new());
         for (item, count) in self.items(state) {
             total += u128::from(count.unsigned_abs());
             cumulative.push((total, item));
         }
-        let Some(last) = total.checked_sub(1) else { return };
-        let item_at = |rank: f64| cumulative[cumulative.partition_point(|(end, _)| *end <= last.min(rank as u128))].1;
-        for fraction in &self.fractions {
+        chosen.extend(self.percentile_ranks(total).map(|rank| cumulative[cumulative.partition_point(|(end, _)| *end <= rank)].1));
+    }
+
+    /// Returns the zero-based rank of each discrete percentile of `total` items, or the two around each continuous one.
+    pub fn percentile_ranks(&self, total: u128) -> impl Iterator<Item = u128> {
+        let ranks = self.fractions.iter().filter(move |_| total > 0).flat_map(move |fraction| {
             if self.kind == Kind::DiscretePercentile {
-                chosen.push(item_at((fraction * total as f64).ceil().max(1.0) - 1.0));
-            } else {
-                let rank = fraction * last as f64;
-                chosen.extend([item_at(rank.floor()), item_at(rank.ceil())]);
-                ranks.push(rank);
+                return [Some((fraction * total as f64).ceil().max(1.0) - 1.0), None];
             }
-        }
+            let rank = fraction * (total - 1) as f64;
+            [Some(rank.floor()), Some(rank.ceil())]
+        });
+        ranks.flatten().map(move |rank| (rank as u128).min(total - 1))
     }
 
     fn collect(&self, states: &[GroupState]) -> Result<ArrayRef> {

@@ -38,6 +38,12 @@ impl DistinctSketch {
         })
     }
 
+    /// Clears the bits that cannot affect the estimate, so that a sliding frame has few distinct hashes to count.
+    pub(super) fn reduce_hash(&self, hash: u64) -> u64 {
+        let remainder = hash & (u64::MAX >> self.index_bits);
+        hash - remainder + remainder.checked_ilog2().map_or(0, |bit| 1_u64 << bit)
+    }
+
     pub(super) fn add(&mut self, hash: u64) {
         let lowest = self.registers.entry((hash >> (64 - self.index_bits)) as u32).or_insert(hash);
         *lowest = hash.min(*lowest);
