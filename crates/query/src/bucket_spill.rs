@@ -13,9 +13,9 @@ use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::execution::spill_file::SpillFile;
+use sheaf_sql::spill_file::{SegmentWriter, SpillSegment};
 
 use super::external_sort::{MAX_SORT_BYTES, sort_bytes, spill_batch_rows};
-use super::spill_file::{SegmentWriter, SpillSegment};
 
 /// The average length at which runs of consecutive rows are cheaper to copy as slices than row by row.
 const MIN_RUN_ROWS: usize = 64;

@@ -13,9 +13,9 @@ use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::spill_file::SpillFile;
 use sheaf_dataset::sink::{RowOrdering, SortedRows};
+use sheaf_sql::spill_file::{SegmentReader, SegmentWriter, SpillSegment};
 
 use super::bucket::external_error;
-use super::spill_file::{SegmentReader, SegmentWriter, SpillSegment};
 
 /// The number of runs that are merged at once.
 const FAN_IN: usize = 32;

@@ -60,7 +60,6 @@ mod single_task;
 mod size_estimate;
 mod small_broadcasts;
 mod spare_slots;
-mod spill_file;
 mod stage_metrics;
 mod stage_reuse;
 mod task_attempts;

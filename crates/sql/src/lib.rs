@@ -35,6 +35,7 @@ pub mod session;
 mod settings;
 mod short_circuit;
 mod size_estimate;
+pub mod spill_file;
 pub mod sql;
 pub mod traversal;
 pub mod unary;
