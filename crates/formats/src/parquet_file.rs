@@ -94,7 +94,7 @@ impl ParquetFile {
     fn from_footer(object: PinnedObject, footer: ArrowReaderMetadata) -> Result<Self, DataError> {
         let file = &object.file().clone();
         let fields = footer.schema().fields();
-        let mut names = HashSet::new();
+        let mut names = HashSet::with_capacity(fields.len());
         let is_retyped = fields.iter().any(|field| is_boolean_dictionary(field.data_type()) || !names.insert(field.name()))
             || needs_own_decoder(footer.metadata());
         let declared_schema = Arc::clone(footer.schema());
@@ -402,6 +402,10 @@ fn is_boolean_dictionary(data_type: &DataType) -> bool {
 /// INT96 timestamps are read as microseconds, because as nanoseconds, years outside 1677 to 2262 would silently wrap
 /// around. The later cast to the table's type reports values that do not fit.
 fn override_decoded_types(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata, ParquetError> {
+    let may_differ = |leaf: &ColumnDescPtr| matches!(leaf.physical_type(), PhysicalType::INT96 | PhysicalType::BOOLEAN);
+    if !footer.parquet_schema().columns().iter().any(may_differ) {
+        return Ok(footer);
+    }
     let schema = footer.schema();
     let fields: Vec<Arc<Field>> = {
         let mut leaves = footer.parquet_schema().columns().iter().map(|leaf| leaf.physical_type());

@@ -39,7 +39,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
-use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::read_rules::ReadRules;
 use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
@@ -380,7 +380,7 @@ pub fn batch_rows(columns: usize) -> usize {
 
 /// Reads one CSV file as batches of string columns.
 pub(crate) struct CsvStringReader {
-    file: PinnedFile,
+    object: PinnedObject,
     names: Vec<String>,
     warnings: Vec<String>,
     options: CsvOptions,
@@ -410,7 +410,7 @@ impl CsvStringReader {
         let ParsedHeader { names, warnings, multiline } =
             read_header(head, options).map_err(|m| DataError::input(&file.location, m))?;
         Ok(Self {
-            file: file.clone(),
+            object,
             names,
             warnings,
             options: options.clone(),
@@ -436,7 +436,7 @@ impl CsvStringReader {
             // An empty buffer signals the end of the file to the decoder.
             self.is_eof = self.pending.is_empty();
             let decoder = self.decoder.get_or_insert_with(|| field_decoder(&self.names, &self.options, self.options.header));
-            let to_input_error = |error: ArrowError| DataError::input(&self.file.location, parse_error_message(&error));
+            let to_input_error = |error: ArrowError| DataError::input(&self.object.file().location, parse_error_message(&error));
             let consumed = decoder.decode(&self.pending).map_err(to_input_error)?;
             self.pending = self.pending.slice(consumed..);
             if decoder.capacity() == 0 || self.is_eof {
@@ -540,7 +540,7 @@ impl CsvTypedReader {
         let read = |(column, field): (&ArrayRef, &Arc<Field>)| {
             parse_column(column, field.name(), field.data_type(), &self.reader.options).map_err(|(row, message)| {
                 let record = row.map_or_else(String::new, |row| format!("record {}, ", first_record + row as u64 + 1));
-                DataError::input(&self.reader.file.location, format!("{record}{message}"))
+                DataError::input(&self.reader.object.file().location, format!("{record}{message}"))
             })
         };
         batch.columns().iter().zip(self.schema.fields()).map(read).collect::<Result<Vec<_>, _>>().map(Some)

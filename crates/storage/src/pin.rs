@@ -15,15 +15,12 @@ use std::any::Any;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
     GetOptions, GetRange, GetResultPayload, OBJECT_STORE_COALESCE_DEFAULT, ObjectMeta, ObjectStore, ObjectStoreExt,
@@ -35,6 +32,7 @@ use tokio::sync::OnceCell;
 use crate::checksum::{self, BlockChecksums, SIDECAR_SUFFIX};
 use crate::error::DataError;
 use crate::read_transform::FileDecoding;
+use crate::sandbox::{describe_local_file, local_path};
 use crate::stores::metadata_cache::{ContentKey, EncodedFooter, InputCache, MetadataCache};
 use crate::stores::{StoreRegistry, is_remote};
 
@@ -46,6 +44,9 @@ pub const READ_CHUNK_BYTES: u64 = 4 << 20;
 
 /// The size up to which opening a file costs more than reading the parts of it that are not needed.
 const MAX_SMALL_FILE_BYTES: u64 = 1 << 20;
+
+/// The name of a small file's bytes in the input cache.
+const CONTENT_PART: &str = "content";
 
 /// The value of [`PinnedFile::etag`] for a file that is pinned by its block checksums. No store uses it as an ETag.
 const CHECKSUM_TAG: &str = "sheaf-block-crc32";
@@ -146,11 +147,7 @@ impl PinnedFile {
 /// Returns what a HEAD request for a regular local file would, without opening the file as `object_store` does. Returns
 /// `None` if that fails, so that the store can report why.
 fn stat_local_file(path: &Path) -> Option<ObjectMeta> {
-    let metadata = std::fs::metadata(LocalFileSystem::new().path_to_filesystem(path).ok()?).ok().filter(|file| file.is_file())?;
-    let (modified, size) = (metadata.modified().ok()?, metadata.len());
-    let micros = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-    let e_tag = Some(format!("{:x}-{micros:x}-{size:x}", metadata.ino()));
-    Some(ObjectMeta { location: path.clone(), last_modified: modified.into(), size, e_tag, version: None })
+    describe_local_file(path, &std::fs::metadata(local_path(path).ok()?).ok()?)
 }
 
 /// Reads exactly the bytes of a range, without zeroing the buffer first.
@@ -218,16 +215,26 @@ impl PinnedObject {
         }
     }
 
+    /// Evicts the content of a small local file that is unlikely to be read again, so that its memory is reused.
+    pub fn evict_local_content(&self) {
+        if self.is_local
+            && let Some((cache, key)) = self.input_cache.as_ref().zip(ContentKey::for_part(&self.file, CONTENT_PART))
+        {
+            cache.remove(key);
+        }
+    }
+
     /// Returns a range of a small file that uses the input cache.
     async fn read_small(&self, range: &Range<u64>) -> Result<Bytes, DataError> {
         let load = || async {
-            if let Some(content) = self.find_cached::<Bytes>("content").await? {
+            if let Some(content) = self.find_cached::<Bytes>(CONTENT_PART).await? {
                 return Ok(Bytes::clone(&content));
             }
+            let fetched = self.fetch(0..self.file.size).await?;
             // The copy does not keep the larger buffer of a connection in memory.
-            let content = Bytes::copy_from_slice(&self.fetch(0..self.file.size).await?);
+            let content = if self.is_local { fetched } else { Bytes::copy_from_slice(&fetched) };
             self.verify_unchanged().await?;
-            self.cache("content", content.clone(), content.len());
+            self.cache(CONTENT_PART, content.clone(), content.len());
             Ok::<_, DataError>(content)
         };
         match range {
@@ -490,7 +497,8 @@ mod tests {
         std::fs::write(&path, b"0123456789").unwrap();
         let options = StoreOptions { local_roots: vec![directory.path().to_owned()], ..StoreOptions::default() };
         let stores = StoreRegistry::new(options).unwrap().with_input_caching();
-        let (store, key) = stores.resolve(path.to_str().unwrap()).unwrap();
+        let (_, key) = stores.resolve(path.to_str().unwrap()).unwrap();
+        let store = object_store::local::LocalFileSystem::new();
         assert_eq!(stat_local_file(&key), Some(store.head(&key).await.unwrap()));
         let file = PinnedFile::pin(&stores, path.to_str().unwrap(), String::new()).await.unwrap();
         let read = async || file.open(&stores).unwrap().read_ranges(&[7..10, 1..3, 5..5]).await;

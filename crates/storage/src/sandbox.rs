@@ -4,17 +4,20 @@
 //! matter how the caller obtained the path.
 
 use std::fmt;
+use std::fs::{File, Metadata};
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path as FsPath, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::UNIX_EPOCH;
 
 use async_trait::async_trait;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
+    Attributes, CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
 
 use crate::durable;
@@ -80,8 +83,29 @@ fn permission_denied(location: &Path) -> Error {
     Error::PermissionDenied { path: location.to_string(), source: "outside the allowed folders".into() }
 }
 
-fn local_path(location: &Path) -> Result<PathBuf> {
-    LocalFileSystem::new().path_to_filesystem(location)
+pub(crate) fn local_path(location: &Path) -> Result<PathBuf> {
+    static FILE_SYSTEM: LazyLock<LocalFileSystem> = LazyLock::new(LocalFileSystem::new);
+    FILE_SYSTEM.path_to_filesystem(location)
+}
+
+/// Returns the metadata that `LocalFileSystem` reports for a regular file, or `None` for anything else.
+pub(crate) fn describe_local_file(location: &Path, metadata: &Metadata) -> Option<ObjectMeta> {
+    let modified = metadata.modified().ok().filter(|_| metadata.is_file())?;
+    let size = metadata.len();
+    let micros = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+    let e_tag = Some(format!("{:x}-{micros:x}-{size:x}", metadata.ino()));
+    Some(ObjectMeta { location: location.clone(), last_modified: modified.into(), size, e_tag, version: None })
+}
+
+/// Opens a file whose path has just been looked up, which takes less time than waking the thread on which `LocalFileSystem`
+/// would do it. Returns `None` if the request fails, so that the store can report why.
+fn open_local_file(location: &Path, options: &GetOptions) -> Option<GetResult> {
+    let path = local_path(location).ok()?;
+    let file = File::open(&path).ok()?;
+    let meta = describe_local_file(location, &file.metadata().ok()?)?;
+    options.check_preconditions(&meta).ok()?;
+    let range = options.range.as_ref().map_or(Ok(0..meta.size), |range| range.as_range(meta.size)).ok()?;
+    Some(GetResult { payload: GetResultPayload::File(file, path), meta, range, attributes: Attributes::default() })
 }
 
 /// Returns the canonical form of `path` if it is inside one of the directories. The path does not have to exist.
@@ -93,6 +117,10 @@ pub(crate) fn resolve_within(directories: &[PathBuf], path: &FsPath) -> Option<P
 /// Resolves symlinks in the existing part of the path and appends the rest. Returns `None` if the path cannot be
 /// resolved.
 fn canonicalize_existing_prefix(path: &FsPath) -> Option<PathBuf> {
+    #[cfg(target_os = "linux")]
+    if exists_without_symlinks(path) {
+        return Some(path.components().collect());
+    }
     let (mut missing_components, mut retries) = (Vec::new(), 0);
     let mut existing = path;
     loop {
@@ -111,6 +139,16 @@ fn canonicalize_existing_prefix(path: &FsPath) -> Option<PathBuf> {
             Ok(_) => retries += 1,
         }
     }
+}
+
+/// Returns whether the kernel finds an absolute path without `..` and without following a symlink. This takes one lookup,
+/// whereas canonicalizing takes one for each component.
+#[cfg(target_os = "linux")]
+fn exists_without_symlinks(path: &FsPath) -> bool {
+    use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+    path.is_absolute()
+        && path.components().all(|component| component != std::path::Component::ParentDir)
+        && openat2(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS).is_ok()
 }
 
 /// Maximum number of retries for a path that exists but cannot be canonicalized.
@@ -235,6 +273,11 @@ impl ObjectStore for SandboxedStore {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         self.check_read(location)?;
+        if matches!(self.roots, AllowedRoots::Directories(_))
+            && let Some(opened) = open_local_file(location, &options)
+        {
+            return Ok(opened);
+        }
         self.inner.get_opts(location, options).await
     }
 

@@ -16,7 +16,6 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::CsvOptions;
-use tokio::sync::mpsc::Receiver;
 
 use super::field_decoder::string_schema;
 use super::merged_rows::MultilineValues;
@@ -111,17 +110,15 @@ impl CsvRecordSummary {
 /// Summarizes all records of a file. Returns `None` if a record is invalid, or if `detects_style` is set and the quotes may be
 /// of another style. The caller then examines the file sequentially, which reports the position of an error.
 pub(super) async fn summarize_file(
-    stores: &StoreRegistry,
-    file: &PinnedFile,
+    object: &PinnedObject,
     options: &CsvOptions,
     names: &[String],
     threads: usize,
     detects_style: bool,
 ) -> Result<Option<CsvRecordSummary>, DataError> {
-    let object = file.open(stores)?;
-    let text = decode::decoded_text(&object, &file.decoding.clone().unwrap_or_default());
+    let text = decode::decoded_text(object, &object.file().decoding.clone().unwrap_or_default());
     let span = TextSpan { text, start: 0, is_first: true, is_last: true, detects_style };
-    Ok(read_blocks(span, &object, options, names, threads).await?.map(|(summary, _)| summary))
+    Ok(read_blocks(span, object, options, names, threads).await?.map(|(summary, _)| summary))
 }
 
 /// Reads the records that end within a range of an uncompressed UTF-8 file, and returns their byte range and their
@@ -177,7 +174,7 @@ async fn read_blocks(
     names: &[String],
     threads: usize,
 ) -> Result<Option<(CsvRecordSummary, usize)>, DataError> {
-    let mut chunks = prefetch_chunks(text, threads);
+    let mut chunks = if object.file().is_small() { text } else { prefetch_chunks(text, threads) };
     let mut quotes = QuoteScanner::new(options).with_empty_line_count(names.len() == 1);
     let mut summary = CsvRecordSummary::with_columns(names.len());
     // The chunks that are not part of a block yet, and their total size.
@@ -186,7 +183,7 @@ async fn read_blocks(
     // The positions at which the next block starts, and up to which the text has been received.
     let (mut block_start, mut position) = (start, start);
     while !is_finished {
-        let chunk = chunks.recv().await.transpose()?.map(|chunk| {
+        let chunk = chunks.next().await.transpose()?.map(|chunk| {
             let has_byte_order_mark = is_first && position == 0 && chunk.starts_with(BOM);
             position += chunk.len() as u64;
             if has_byte_order_mark { chunk.slice(BOM.len()..) } else { chunk }
@@ -247,8 +244,11 @@ async fn read_blocks(
 }
 
 /// Prefetches up to `count` chunks in a background task.
-fn prefetch_chunks(mut chunks: BoxStream<'static, Result<Bytes, DataError>>, count: usize) -> Receiver<Result<Bytes, DataError>> {
-    let (sender, receiver) = tokio::sync::mpsc::channel(count);
+fn prefetch_chunks(
+    mut chunks: BoxStream<'static, Result<Bytes, DataError>>,
+    count: usize,
+) -> BoxStream<'static, Result<Bytes, DataError>> {
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(count);
     tokio::spawn(async move {
         while let Some(chunk) = chunks.next().await {
             // The receiver is dropped if the pass ends early.
@@ -257,7 +257,7 @@ fn prefetch_chunks(mut chunks: BoxStream<'static, Result<Bytes, DataError>>, cou
             }
         }
     });
-    receiver
+    stream::poll_fn(move |context| receiver.poll_recv(context)).boxed()
 }
 
 /// Decodes and summarizes a block, and parses it into `columns`. The first block of a file may begin with a header.

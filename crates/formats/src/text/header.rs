@@ -14,7 +14,7 @@ use super::{MAX_COLUMNS, dialect, parse_error_message};
 const MAX_RENAME_WARNINGS: usize = 10;
 
 /// The header of a file.
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct ParsedHeader {
     pub(super) names: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -82,6 +82,11 @@ fn read_first_record(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result
 /// Replaces an empty name by `column_N` and a repeated one by `NAME_N`, with the lowest `N` that gives an unused name.
 /// Unless `lenient` is set, such names are errors.
 pub(crate) fn make_unique(raw_names: &[String], lenient: bool) -> Result<Vec<String>, String> {
+    let mut distinct_names = HashSet::with_capacity(raw_names.len());
+    if raw_names.iter().all(|name| !name.is_empty() && distinct_names.insert(name)) {
+        return Ok(raw_names.to_vec());
+    }
+
     let mut used_names: HashSet<String> = raw_names.iter().cloned().collect();
     // The next suffix to try for each name that has occurred. No suffix is tried twice, which keeps the time linear.
     let mut suffixes: HashMap<&str, usize> = HashMap::new();

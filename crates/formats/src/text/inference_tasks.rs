@@ -59,7 +59,7 @@ pub(super) struct CsvHeader {
 impl CsvHeader {
     fn from_reader(reader: &CsvStringReader) -> Self {
         let check_partition =
-            || dialect::partition_mismatch_warning(&reader.pending, &reader.options, &reader.names, &reader.file.path);
+            || dialect::partition_mismatch_warning(&reader.pending, &reader.options, &reader.names, &reader.object.file().path);
         let partition_warning = reader.options.lenient.then(check_partition).flatten();
         Self { names: reader.names.clone(), warnings: reader.warnings.clone(), multiline: reader.multiline, partition_warning }
     }
@@ -87,7 +87,11 @@ impl CsvSchemaPass {
         let header = CsvHeader::from_reader(&reader);
         let detects_style = quote_style::detects_style(&self.options, file.decoding.as_ref());
         let records =
-            blocks::summarize_file(stores, file, &self.options, &header.names, self.parallel_blocks, detects_style).await?;
+            blocks::summarize_file(&reader.object, &self.options, &header.names, self.parallel_blocks, detects_style).await?;
+        // The parsed columns take the place of the text.
+        if records.is_some() {
+            reader.object.evict_local_content();
+        }
         Ok(records.map(|records| CsvSummary { header, records: Ok(records) }))
     }
 
@@ -95,25 +99,19 @@ impl CsvSchemaPass {
     async fn read_checked_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<CsvSummary, DataError> {
         let reader = CsvStringReader::open(stores, file, &self.options).await?;
         let header = CsvHeader::from_reader(&reader);
-        Ok(CsvSummary { header, records: InputError::capture(self.read_records(stores, reader).await)? })
+        Ok(CsvSummary { header, records: InputError::capture(self.read_records(reader).await)? })
     }
 
     /// Reads the records in parallel blocks, or one after the other if a record is very long or there is an error.
-    async fn read_records(&self, stores: &StoreRegistry, mut reader: CsvStringReader) -> Result<CsvRecordSummary, DataError> {
+    async fn read_records(&self, mut reader: CsvStringReader) -> Result<CsvRecordSummary, DataError> {
         let options = &self.options;
-        let in_blocks = blocks::summarize_file(
-            stores,
-            &reader.file,
-            options,
-            &reader.names,
-            self.parallel_blocks,
-            /* detects_style */ false,
-        );
+        let in_blocks =
+            blocks::summarize_file(&reader.object, options, &reader.names, self.parallel_blocks, /* detects_style */ false);
         if let Some(summary) = in_blocks.await? {
             return Ok(summary);
         }
         let mut summary = CsvRecordSummary::with_columns(reader.names.len());
-        let object = reader.file.open(stores)?;
+        let object = reader.object.clone();
         // The position, the number of rows and the columns of the current load unit.
         let mut unit_start = 0;
         let mut unit_rows = 0;

@@ -101,14 +101,20 @@ impl SchemaTask for SniffTask {
             let options = CsvOptions { lenient: true, delimiter: Some(delimiter), quote, ..options.clone() };
             read_header(rewritten.as_deref().unwrap_or(text), &options).ok()
         };
+        let header = read_header(quote);
+        let single_quoted_header = match quote {
+            Some(_) => None,
+            None if memchr::memchr2(b'"', b'\'', text).is_none() => header.clone(),
+            None => read_header(Some('\'')),
+        };
         Ok(FileDialect {
             decoding: DetectedDecoding { compression, encoding, skip_lines: detected.skip },
             delimiter,
             quote,
             used_quote,
             is_empty: head.text.is_empty(),
-            header: read_header(quote),
-            single_quoted_header: if quote.is_none() { read_header(Some('\'')) } else { None },
+            header,
+            single_quoted_header,
         })
     }
 }

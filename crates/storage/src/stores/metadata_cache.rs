@@ -72,6 +72,10 @@ impl<T: ?Sized> MetadataCache<T> {
         entries.values.keys().next().copied().map(|key| entries.remove(key)).is_some()
     }
 
+    pub(crate) fn remove(&self, key: ContentKey) {
+        self.entries().remove(key);
+    }
+
     /// Returns the cached value.
     pub fn get(&self, key: ContentKey) -> Option<Arc<T>> {
         self.entries().values.get(&key).map(|(value, _, _)| Arc::clone(value))
