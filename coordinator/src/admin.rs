@@ -23,6 +23,7 @@ const LOOP_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct TermHandles {
     pub(crate) events: LoopHandle,
     pub(crate) query_registry: QueryRegistry,
+    pub(crate) query_scheduler: sheaf_query::QueryScheduler,
     pub(crate) schema_pool: Arc<SchemaPool>,
 }
 

@@ -179,10 +179,12 @@ impl Coordinator {
         coordinator.wait_until_leading_if_alone().await
     }
 
-    /// Announces workers that are being started. Schema inference of large inputs waits briefly for them to connect.
+    /// Announces workers that are being started. Queries are planned for all of them, and schema inference of large inputs
+    /// waits briefly for them to connect.
     pub fn expect_workers(&self, count: usize) {
         if let Some(term) = self.term.borrow().as_ref() {
             term.schema_pool.expect_workers(count);
+            term.query_scheduler.expect_workers(count);
         }
     }
 

@@ -56,7 +56,7 @@ class JoinStrategy(Case):
         # DataFusion splits only files of some size.
         pq.write_table(peer.sql("FROM small").to_arrow_table(), self.folder / "small.parquet", 9000, compression=None)
         query = "SELECT count(*), sum(s.k * l.x) FROM large l JOIN small s USING (id) WHERE s.x > 0"
-        with start_cluster(self.folder, 1, 4, "2GiB") as cluster:
+        with start_cluster(self.folder, 2, 2, "1GiB") as cluster:
             self.assertEqual(tuple(cluster.query(query, *flags).to_pylist()[0].values()), peer.sql(query).fetchall()[0])
             [stages] = (found["stages"] for found in cluster.ask("jobs list --queries"))
         self.assertEqual([stage["tasks"] for stage in stages[:2]], [1, 4], stages)

@@ -64,7 +64,6 @@ fn large_result_arrives_over_a_slow_connection() {
 #[test]
 fn temporary_files_may_be_cleaned_away() {
     let mut cluster = start(ClusterOptions::workers(0));
-    // This path is too long to hold a Unix domain socket.
     let deep = cluster.folder().join("a-folder-for-temporary-files-whose-name-is-long".repeat(3));
     std::fs::create_dir(&deep).unwrap();
     cluster.kill_coordinator();

@@ -117,6 +117,11 @@ fn stage_metrics_match_the_sizes_of_files_and_rows() {
 }
 
 #[test]
+fn rows_are_exchanged_in_memory_or_written_once() {
+    passes("test_exchange");
+}
+
+#[test]
 fn drift_metrics_match_scipy() {
     passes("test_monitoring");
 }

@@ -258,6 +258,28 @@ fn run_all_on_a_cluster(variant: ClusterVariant) {
     cluster.finish();
 }
 
+/// Runs one query at a time, because concurrent queries are never uncut.
+fn run_all_on_one_worker(variant: ClusterVariant) {
+    let options = ClusterOptions { threads: 4, memory: "4GiB".to_owned(), ..ClusterOptions::workers(1) };
+    let cluster = TestCluster::start(Path::new(crate::program()), options);
+    let backend: Arc<dyn SqlBackend> = Arc::new(ClusterBackend::new(&cluster, variant));
+    let failures: Vec<String> = files().iter().filter_map(|file| run(&backend, variant.name, file)).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_scripts_hold_for_uncut_plans() {
+    run_all_on_one_worker(ClusterVariant { name: "uncut plans", partitions: 3, layout: SltFileLayout::ManyFiles });
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_scripts_hold_for_tasks_with_several_partitions() {
+    run_all_on_one_worker(ClusterVariant { name: "two partitions per task", partitions: 9, layout: SltFileLayout::ManyFiles });
+}
+
 #[test]
 fn cluster_results_and_errors_match_the_scripts() {
     run_all_on_a_cluster(ClusterVariant {

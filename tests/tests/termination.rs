@@ -151,12 +151,12 @@ fn next_worker_removes_the_temporary_files_of_a_killed_one() {
     killed.kill().unwrap();
     killed.wait().unwrap();
     let left = scratch(&temporary);
-    assert_eq!(left.len(), 2, "shards and sockets: {left:?}");
+    assert_eq!(left.len(), 1, "the spill directory: {left:?}");
     let next = waiting_worker(&sheaf, &temporary);
     let now = scratch(&temporary);
     send_signal(next.id(), Signal::TERM);
     assert_eq!(wait_for_output(next).code, 0, "{}", read_log(&sheaf));
-    assert_eq!(now.len(), 2, "{now:?}");
+    assert_eq!(now.len(), 1, "{now:?}");
     assert!(left.iter().all(|folder| !now.contains(folder)), "{left:?} and then {now:?}");
     assert_eq!(scratch(&temporary), Vec::<PathBuf>::new());
 }

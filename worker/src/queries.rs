@@ -17,6 +17,7 @@ use sheaf_query::{ExecutorOptions, QueryExecutor, QueryMemory, QueryWorker};
 use sheaf_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
 use sheaf_runtime::connect::{self, ClusterChannel, ClusterCredentials, ClusterPeers, ConnectionTarget, check_listen_address};
 use sheaf_runtime::listen::accept;
+use sheaf_runtime::memory::MemoryBudget;
 use sheaf_runtime::tls::ServerTls;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
@@ -32,6 +33,8 @@ use crate::resources::WorkerResources;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The divisor of the memory budget that gives the share of queries: half.
 const QUERY_MEMORY_DIVISOR: u64 = 2;
+/// The divisor of the memory budget that limits the results that wait for their clients.
+const RESULT_MEMORY_DIVISOR: u64 = 8;
 /// The minimum memory for query tasks, in bytes. Sorts cannot run with less.
 const MIN_QUERY_MEMORY_BYTES: u64 = 32 << 20;
 
@@ -99,7 +102,8 @@ impl WorkerQueryService {
             let connector = connector.clone();
             async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
         });
-        let executor = QueryExecutor::new(executor, peers, Arc::new(QueryMemoryShare { cache: cache.clone() }))?;
+        let results = MemoryBudget::new(memory_bytes / RESULT_MEMORY_DIVISOR);
+        let executor = QueryExecutor::new(executor, peers, Arc::new(QueryMemoryShare { cache: cache.clone(), results }))?;
         let routes =
             executor.routes().add_service(resources.exchange.create_service(resources.metrics.clone(), resources.upload_bytes()));
         let server_task = async move {
@@ -242,9 +246,15 @@ fn find_advertised_address(target: &ConnectionTarget, listen_ip: IpAddr) -> anyh
 /// Reserves query memory from the same budget as the shard cache.
 struct QueryMemoryShare {
     cache: ShardCache,
+    /// An additional limit on results.
+    results: MemoryBudget,
 }
 
 impl QueryMemory for QueryMemoryShare {
+    fn try_reserve_result(&self, bytes: u64) -> Option<Box<dyn Send + Sync>> {
+        Some(Box::new([self.results.try_reserve_cached(bytes)?, self.cache.budget().try_reserve_cached(bytes)?]))
+    }
+
     /// Reserves the share of queries, halving the request until it fits. Returns the reserved bytes and a guard that
     /// releases them.
     fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>) {

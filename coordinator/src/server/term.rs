@@ -118,7 +118,8 @@ impl PreparedTerm {
 impl LeaderTerm {
     pub(super) fn handles(&self) -> TermHandles {
         let CoordinatorContext { events, query_registry, .. } = self.context.clone();
-        TermHandles { events, query_registry, schema_pool: Arc::clone(&self.schema_pool) }
+        let query_scheduler = self.context.queries.scheduler().clone();
+        TermHandles { events, query_registry, query_scheduler, schema_pool: Arc::clone(&self.schema_pool) }
     }
 
     /// Waits until the member is no longer the leader. Fails if the log or a task that the leader needs has stopped.
@@ -272,7 +273,7 @@ async fn start_leading(
     let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer).await?;
     // Tests set this variable to check sort-merge joins on small tables.
     let queries = if std::env::var_os("SHEAF_TEST_NO_HASH_JOINS").is_some() { queries.without_hash_joins() } else { queries };
-    let queries = queries.with_planned_workers(pool.map_or(0, |pool| pool.max as usize));
+    queries.scheduler().expect_workers(pool.map_or(0, |pool| pool.max as usize));
     if !options.speculation {
         queries.disable_speculation();
     }

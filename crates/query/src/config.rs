@@ -25,15 +25,12 @@ use crate::workarounds::stage_replanning::GuardStageReplanning;
 /// Maximum size in bytes of the build side of a broadcast join.
 const BROADCAST_BYTES: usize = 10 << 20;
 
-/// Maximum number of bytes of shuffle output that a task buffers before writing. Below this, it buffers 2 MiB per
-/// partition.
-const MAX_SHUFFLE_BUFFER_BYTES: usize = 32 << 20;
-/// Minimum task memory in bytes for large hash tables and shuffle batches. Below it, rows that the memory pool does not
-/// track are significant.
+/// Minimum task memory in bytes for large hash tables. Below it, rows that the memory pool does not track are
+/// significant.
 const LARGE_TASK_BYTES: usize = 256 << 20;
 
-/// The Ballista setting for the number of rows in a batch of shuffle data.
-const SHUFFLE_BATCH_KEY: &str = "ballista.shuffle.sort_based.batch_size";
+/// The Ballista setting for the most partitions that one task may have.
+pub(super) const TASK_PARTITIONS_KEY: &str = "ballista.scheduler.max_partitions_per_task";
 /// The Ballista setting that selects the compression codec of shuffle data.
 const SHUFFLE_CODEC_KEY: &str = "ballista.shuffle.compression.codec";
 /// Minimum size in bytes of a query's input files for its replicated shuffle data to be compressed.
@@ -67,29 +64,28 @@ pub(super) fn base_config() -> SessionConfig {
     options.sql_parser.enable_ident_normalization = false;
     options.execution.skip_physical_aggregate_schema_check = SKIP_AGGREGATE_SCHEMA_CHECK;
     options.optimizer.enable_leaf_expression_pushdown = PUSH_DOWN_FIELD_ACCESSES;
-    config
-        .set_usize("ballista.client.io_retries_times", 2)
-        .set_usize("ballista.client.io_retry_wait_time_ms", 200)
-        // Use one task per partition, because larger tasks were placed unevenly.
-        .set_usize("ballista.scheduler.max_partitions_per_task", 1)
+    config.set_usize(TASK_PARTITIONS_KEY, 1)
+}
+
+/// Returns Sheaf's settings of a query.
+pub(super) fn query_settings(config: &SessionConfig) -> QuerySettings {
+    config.options().extensions.get::<QuerySettings>().cloned().unwrap_or_default()
+}
+
+/// Turns off the compression of shuffle data, which costs more than it saves on a local disk and a fast network.
+pub(super) fn without_compression(config: SessionConfig) -> SessionConfig {
+    config.set_str(SHUFFLE_CODEC_KEY, "none")
 }
 
 /// Returns the session configuration for one query.
 pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
     let use_hash_joins = tuning.mode != MemoryMode::Exclusive;
     let broadcast_bytes = BROADCAST_BYTES.min(tuning.task_bytes / 16);
-    let shuffle_buffer_bytes = MAX_SHUFFLE_BUFFER_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
-    let mut config = base_config()
+    let mut config = without_compression(base_config())
         .with_target_partitions(tuning.partitions)
-        // The shuffle buffer is not counted in the task's memory pool. Its contents are written as sorted runs. Runs of
-        // this size can be sorted within a core's cache, and the operating system concatenates them.
-        .set_usize("ballista.shuffle.sort_based.memory_limit_per_task_bytes", shuffle_buffer_bytes.min(tuning.task_bytes / 4))
-        .set_usize(SHUFFLE_BATCH_KEY, shuffle_batch_rows(tuning.task_bytes))
         .ballista_restricted_configuration()
         .with_batch_size(batch_rows(tuning.task_bytes))
         .set_bool("datafusion.optimizer.prefer_hash_join", use_hash_joins)
-        // Compression costs more than it saves on a local disk and a fast network.
-        .set_str(SHUFFLE_CODEC_KEY, "none")
         .with_ballista_broadcast_join_threshold_bytes(broadcast_bytes)
         .set_usize("datafusion.optimizer.hash_join_single_partition_threshold", broadcast_bytes);
     // Reserve 1/32 of the task's memory for merging spilled sorts, between 256 KiB and 10 MiB.
@@ -119,13 +115,7 @@ pub(super) fn replicated_query_config(tuning: &QueryTuning, input_bytes: u64) ->
 /// Limits the batches of all operators and shuffles to `rows` rows.
 pub(super) fn limit_batch_rows(config: SessionConfig, rows: usize) -> SessionConfig {
     let rows = rows.min(config.batch_size());
-    config.with_batch_size(rows).set_usize(SHUFFLE_BATCH_KEY, rows)
-}
-
-/// Returns the number of rows per shuffle batch. Larger batches have less overhead.
-fn shuffle_batch_rows(task_bytes: usize) -> usize {
-    let batches = if task_bytes >= LARGE_TASK_BYTES { 4 } else { 1 };
-    batches * batch_rows(task_bytes)
+    config.with_batch_size(rows)
 }
 
 /// Returns the batch size in rows. It shrinks with the task's memory, because each operator may hold several batches of

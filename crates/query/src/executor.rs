@@ -38,7 +38,8 @@ use super::task_runner::{QueryCancellationTokens, SheafExecutionEngine};
 use crate::idle_polling::IdleAwareChannel;
 use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::shuffle::cleanup;
-use crate::shuffle::fetch_proxy::{FetchProxyPool, ShuffleFlightService, ShufflePeerConnector};
+use crate::shuffle::fetch::{BlockFetcher, ShufflePeerConnector};
+use crate::shuffle::held_results::HeldResults;
 use crate::shuffle::local_read::LocalShuffleLinker;
 use crate::shuffle::replication::ShuffleReplicas;
 use crate::shuffle::server::{ShuffleReaderCounter, ShuffleServer};
@@ -77,7 +78,8 @@ struct ExecutorState {
     function_registry: Arc<BallistaFunctionRegistry>,
     base_runtime: Arc<RuntimeEnv>,
     memory: Arc<TaskMemory>,
-    fetch_proxies: FetchProxyPool,
+    fetcher: BlockFetcher,
+    results: HeldResults,
     replicas: ShuffleReplicas,
     local_shuffle: LocalShuffleLinker,
     cancellation_tokens: QueryCancellationTokens,
@@ -110,8 +112,8 @@ impl QueryExecutor {
             .build_arc()
             .map_err(|e| DataError::internal("query engine", e))?;
         let replicas = ShuffleReplicas::new(options.execution.stores.clone(), replica_dir);
-        let fetch_proxies = FetchProxyPool::new(peers, replicas.clone(), options.runtime.clone())
-            .map_err(spill_error("create a directory for sockets"))?;
+        let fetcher = BlockFetcher::new(peers, replicas.clone(), Some(work_dir.clone()), options.runtime.clone());
+        let results = HeldResults::new(Arc::clone(&memory));
         let memory = Arc::new(TaskMemory::new(memory, options.task_slots));
         let registry = Arc::new(BallistaFunctionRegistry::from(&session));
         let work_dir = work_dir.canonicalize().map_err(spill_error("resolve a directory"))?;
@@ -125,7 +127,8 @@ impl QueryExecutor {
             function_registry: registry,
             base_runtime,
             memory,
-            fetch_proxies,
+            fetcher,
+            results,
             replicas,
             local_shuffle,
             cancellation_tokens,
@@ -139,8 +142,13 @@ impl QueryExecutor {
     /// Returns the Arrow Flight routes on which the worker serves shuffle data.
     pub fn routes(&self) -> Routes {
         let inner = &self.inner;
-        let server = ShuffleServer::new(inner.work_dir.clone(), inner.replicas.clone(), inner.readers.clone());
-        let service = FlightServiceServer::new(ShuffleFlightService(server))
+        let server = ShuffleServer {
+            work_dir: PathBuf::from(&inner.work_dir),
+            results: inner.results.clone(),
+            replicas: inner.replicas.clone(),
+            counter: inner.readers.clone(),
+        };
+        let service = FlightServiceServer::new(server)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         Routes::new(service)
@@ -162,6 +170,7 @@ impl QueryExecutor {
         // Discard the tasks and shuffle data of earlier sessions, since a coordinator that was killed could not clean
         // them up.
         self.inner.cancellation_tokens.cancel_all();
+        self.inner.results.clear();
         clear_directory(Path::new(&self.inner.work_dir)).await;
         let _registration = self.inner.local_shuffle.register(id);
         let channel = IdleAwareChannel { channel, notifications: self.inner.task_notifications.subscribe() };
@@ -199,12 +208,13 @@ impl QueryExecutor {
     /// Removes the local shuffle data and state of a finished query.
     pub async fn remove_query(&self, query: &str) {
         self.inner.cancellation_tokens.cancel(query);
+        self.inner.results.remove_query(query);
         self.inner.replicas.remove_query(query).await;
         let directory = PathBuf::from(&self.inner.work_dir).join(query);
         if let Err(error) = cleanup::remove_directory(&directory).await {
             tracing::warn!(code = %DiagnosticCode::CleanupFailed, %error, directory = %directory.display(), "failed to remove the shuffle data of a finished query");
         }
-        self.inner.cancellation_tokens.remove(query);
+        self.inner.cancellation_tokens.remove_later(query);
     }
 
     /// Builds the Ballista executor for the session with the executor ID `id`.
@@ -224,17 +234,16 @@ impl QueryExecutor {
         let config = move || -> SessionConfig { config::base_config().with_extension(Arc::clone(&stores)) };
         let base = Arc::clone(&inner.base_runtime);
         let runtime = move |_: &SessionConfig| Ok(Arc::clone(&base));
-        let local_shuffle = inner.local_shuffle.clone();
-        let (wake, memory) = (Arc::clone(&inner.wake_signal), Arc::clone(&inner.memory));
-        let engine = SheafExecutionEngine::new(
-            inner.fetch_proxies.clone(),
-            inner.cancellation_tokens.clone(),
-            wake,
-            inner.replicas.clone(),
-            local_shuffle,
-            memory,
+        let engine = SheafExecutionEngine {
+            cancellation_tokens: inner.cancellation_tokens.clone(),
+            wake_signal: Arc::clone(&inner.wake_signal),
+            replicas: inner.replicas.clone(),
+            local_shuffle: inner.local_shuffle.clone(),
+            fetcher: inner.fetcher.clone(),
+            results: inner.results.clone(),
+            memory: Arc::clone(&inner.memory),
             slots,
-        );
+        };
         let cache =
             DefaultSessionRuntimeCache::new(Arc::new(runtime.clone()), Arc::clone(&inner.memory).policy(), CACHED_SESSIONS);
         Executor::new(

@@ -12,6 +12,7 @@
 //! * `config` and `tuning` hold the session settings shared by planners, the scheduler and executors.
 //! * `size_estimate` estimates how much data a plan processes.
 //! * `joins` and `semi_join_reduction` select join strategies and filter join inputs early.
+//! * `running_query` submits and restarts a plan, and `uncut` runs it as one task on a cluster of one worker.
 //! * `codec` serializes plans.
 //! * `scheduler` and `scheduler_auth` are the coordinator's side: membership, query submission and worker loss.
 //! * `executor`, `task_runner` and `task_memory` are a worker's side: polling, retries, cancellation and memory.
@@ -28,12 +29,13 @@
 //!
 //! # Fault tolerance
 //!
-//! A draining worker gets no new tasks, finishes its running ones, and stays until no ad-hoc query needs its shuffle
-//! data.
+//! A draining worker gets no new tasks, finishes its running ones, and stays until no query needs its unreplicated
+//! shuffle data.
 //!
 //! When a worker is lost, only its running tasks are repeated. A job's query copies each task's shuffle output to the
 //! object store before the task counts as done, so no stage is ever rolled back. This matters because Ballista 55.0.0
-//! returns duplicate rows after a rollback. Ad-hoc queries are not replicated, and restart if they lose shuffle data.
+//! returns duplicate rows after a rollback. Ad-hoc queries and those on one worker are not replicated, and restart if
+//! they lose shuffle data.
 
 mod adhoc;
 mod bucket;
@@ -50,6 +52,7 @@ mod message_limit;
 mod placement;
 mod prepare;
 mod progress;
+mod running_query;
 mod scheduler;
 mod scheduler_auth;
 mod scheduler_handle;
@@ -66,6 +69,7 @@ mod task_attempts;
 mod task_memory;
 mod task_runner;
 mod tuning;
+mod uncut;
 mod workarounds;
 
 use std::sync::Arc;
@@ -81,8 +85,8 @@ use sheaf_storage::scratch::ScratchDir;
 use tokio::runtime::Handle;
 use tonic::service::Routes;
 
-use crate::shuffle::fetch_proxy::FetchProxyPool;
-pub use crate::shuffle::fetch_proxy::{ShufflePeer, ShufflePeerConnector, shuffle_peer};
+use crate::shuffle::fetch::BlockFetcher;
+pub use crate::shuffle::fetch::{ShufflePeer, ShufflePeerConnector, shuffle_peer};
 use crate::task_memory::MemoryMode;
 pub use crate::task_memory::QueryMemory;
 pub use executor::{ExecutorOptions, QueryExecutor};
@@ -98,13 +102,11 @@ pub use stage_metrics::StageMetrics;
 pub struct DistributedQueryRunner {
     scheduler: QueryScheduler,
     execution: ExecutionContext,
-    fetch_proxies: FetchProxyPool,
+    fetcher: BlockFetcher,
     tracker: QueryProgressTracker,
     requirement: Option<Arc<WorkerRequirement>>,
     /// The mode of the first attempt at each query.
     initial_mode: MemoryMode,
-    /// The number of workers to which the cluster may grow during a query, or 0.
-    planned_workers: usize,
     /// The local directory for downloaded replicas of shuffle data. It is removed when the last clone is dropped.
     _replica_dir: Arc<ScratchDir>,
 }
@@ -115,15 +117,14 @@ impl DistributedQueryRunner {
         let spill_error = |source| DataError::Spill { action: "create a directory", source };
         let replica_dir = ScratchDir::new(None, "sheaf-copies-").map_err(spill_error)?;
         let replicas = crate::shuffle::replication::ShuffleReplicas::new(execution.stores.clone(), replica_dir.path().to_owned());
-        let fetch_proxies = FetchProxyPool::new(peers, replicas, Handle::current()).map_err(spill_error)?;
+        let fetcher = BlockFetcher::new(peers, replicas, None, Handle::current());
         Ok(Self {
             scheduler: QueryScheduler::start(&execution).await?,
             execution,
-            fetch_proxies,
+            fetcher,
             tracker: QueryProgressTracker::default(),
             requirement: None,
             initial_mode: MemoryMode::HashJoins,
-            planned_workers: 0,
             _replica_dir: Arc::new(replica_dir),
         })
     }
@@ -131,11 +132,6 @@ impl DistributedQueryRunner {
     /// Runs every query like the last retry of one that ran out of memory, with sort-merge joins even for small tables.
     pub fn without_hash_joins(self) -> Self {
         Self { initial_mode: MemoryMode::Exclusive, ..self }
-    }
-
-    /// Plans large queries with enough tasks for this many workers, even while fewer are connected.
-    pub fn with_planned_workers(self, planned_workers: usize) -> Self {
-        Self { planned_workers, ..self }
     }
 
     /// Disables speculative execution for all queries.
@@ -201,6 +197,8 @@ fn parse_task_error(text: &str) -> DataError {
 fn extract_debug_message(text: &str) -> String {
     let quoted = || {
         let debug = &text[text.find("DataFusionError(")?..];
+        // An Arrow error may end with an empty backtrace.
+        let debug = debug.rsplit_once(", Some(\"\")").map_or(debug, |(error, _)| error);
         let (from, to) = (debug.find('"')? + 1, debug.rfind('"')?);
         debug.get(from..to)
     };

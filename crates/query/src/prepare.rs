@@ -188,7 +188,7 @@ impl DistributedQueryRunner {
             let workers = self.scheduler.active_workers().await;
             self.tracker.lock().waits_for_worker = workers.is_empty();
             if !workers.is_empty() {
-                return workers.iter().copied().cycle().take(workers.len().max(self.planned_workers)).collect();
+                return workers.iter().copied().cycle().take(workers.len().max(self.scheduler.expected_workers())).collect();
             }
             report(QueryProgress::default());
             // The channel cannot close while `self` holds the scheduler. The timeout makes the loop report progress

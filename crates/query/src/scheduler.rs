@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -18,17 +18,19 @@ use ballista_core::serde::scheduler::PartitionLocation;
 use ballista_scheduler::SessionBuilder;
 use ballista_scheduler::cluster::BallistaCluster;
 use ballista_scheduler::config::{SchedulerConfig, TaskDistributionPolicy};
+use ballista_scheduler::planner::DistributedPlanner;
 use ballista_scheduler::scheduler_process::create_scheduler;
 use ballista_scheduler::scheduler_server::JobIdGenerator;
 use ballista_scheduler::state::execution_graph::{ExecutionGraphBox, StaticExecutionGraph};
 use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::prelude::SessionContext;
+use datafusion::prelude::{SessionConfig, SessionContext};
 use sheaf_cluster::WorkerCapabilities;
 use sheaf_dataset::query::QueryProgress;
 use sheaf_errors::DiagnosticCode;
 use sheaf_sql::blocking::run_blocking;
 use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_sql::physical::QuerySettings;
 use sheaf_storage::error::DataError;
 use tokio::sync::{RwLock, broadcast, mpsc, watch};
 use tonic::service::Routes;
@@ -44,6 +46,7 @@ use crate::scheduler_handle::SchedulerHandle;
 use crate::stage_metrics::ReportedMetrics;
 use crate::stage_reuse::ReusingStagePlanner;
 use crate::task_attempts::TaskAttempts;
+use crate::uncut::UncutPlanner;
 use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
 
 /// Capacity of the broadcast channels. A worker that lags behind still finds its tasks by polling.
@@ -74,6 +77,7 @@ pub struct QueryScheduler {
     pub(super) server: SchedulerHandle,
     workers: QueryWorkerRegistry,
     pub(super) placement: Arc<TaskPlacement>,
+    expected_workers: Arc<AtomicUsize>,
     query_ids: Arc<QueryIdGenerator>,
     /// The workers that get no tasks for a while after a worker-local failure.
     excluded: Arc<ExcludedExecutors>,
@@ -82,8 +86,8 @@ pub struct QueryScheduler {
     membership_changes: watch::Sender<u64>,
     /// Broadcasts the executor ID of each lost worker.
     losses: broadcast::Sender<String>,
-    /// The execution graphs of ad-hoc queries, whose shuffle data is not replicated, by query ID.
-    adhoc_queries: Arc<Mutex<BTreeMap<String, SharedExecutionGraph>>>,
+    /// The execution graphs of the queries whose shuffle data is not replicated, by query ID.
+    unreplicated_queries: Arc<Mutex<BTreeMap<String, SharedExecutionGraph>>>,
 }
 
 impl QueryScheduler {
@@ -121,12 +125,13 @@ impl QueryScheduler {
             server: SchedulerHandle::new(server),
             workers: Arc::new(RwLock::new(BTreeMap::new())),
             placement,
+            expected_workers: Arc::default(),
             query_ids,
             excluded: Arc::default(),
             signals,
             membership_changes: watch::Sender::new(0),
             losses: broadcast::channel(CHANNEL_CAPACITY).0,
-            adhoc_queries: Arc::default(),
+            unreplicated_queries: Arc::default(),
         })
     }
 
@@ -162,7 +167,7 @@ impl QueryScheduler {
         self.membership_changes.send_modify(|n| *n += 1);
     }
 
-    /// Stops assigning tasks to a worker, and waits until it runs none and no ad-hoc query needs its shuffle data.
+    /// Stops assigning tasks to a worker, and waits until it runs none and no query needs its unreplicated data.
     ///
     /// The worker can then be removed without any recomputation.
     pub async fn drain_worker(&self, executor_id: &str) {
@@ -177,7 +182,7 @@ impl QueryScheduler {
         }
     }
 
-    /// Returns whether the worker runs a task or holds shuffle data that an ad-hoc query still needs.
+    /// Returns whether the worker runs a task or holds unreplicated shuffle data that a query still needs.
     ///
     /// If all workers are draining, an unfinished query cannot continue anyway, so only the data of finished queries
     /// counts.
@@ -189,7 +194,7 @@ impl QueryScheduler {
             }
         }
         let has_active_worker = self.workers.read().await.values().any(|registered| !registered.draining);
-        let graphs: Vec<SharedExecutionGraph> = self.lock_adhoc_queries().values().cloned().collect();
+        let graphs: Vec<SharedExecutionGraph> = self.lock_unreplicated_queries().values().cloned().collect();
         for graph in graphs {
             let graph = graph.read().await;
             if holds_shuffle_data(&graph, executor_id) && (has_active_worker || all_stages_succeeded(&graph)) {
@@ -199,8 +204,8 @@ impl QueryScheduler {
         false
     }
 
-    fn lock_adhoc_queries(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, SharedExecutionGraph>> {
-        self.adhoc_queries.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_unreplicated_queries(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, SharedExecutionGraph>> {
+        self.unreplicated_queries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes a worker. Its later polls are rejected, and its running tasks are reassigned.
@@ -233,6 +238,16 @@ impl QueryScheduler {
         self.workers.read().await.values().filter(|registered| !registered.draining).map(|registered| registered.worker).collect()
     }
 
+    /// Plans queries for this many workers, even while fewer are connected.
+    pub fn expect_workers(&self, count: usize) {
+        self.expected_workers.store(count, Ordering::Relaxed);
+    }
+
+    /// Returns the number of workers to which the cluster may grow during a query, or 0.
+    pub(super) fn expected_workers(&self) -> usize {
+        self.expected_workers.load(Ordering::Relaxed)
+    }
+
     /// Subscribes to membership changes.
     pub(super) fn subscribe_membership(&self) -> watch::Receiver<u64> {
         self.membership_changes.subscribe()
@@ -250,35 +265,27 @@ impl QueryScheduler {
         }
     }
 
-    /// Submits an ad-hoc query, and tracks it so that draining workers stay while it needs their shuffle data.
-    pub(super) async fn submit_adhoc(
-        &self,
-        context: SessionContext,
-        plan: Arc<dyn ExecutionPlan>,
-        tracker: &QueryProgressTracker,
-    ) -> Result<RunningQuery, DataError> {
-        let query = self.submit("ad hoc", context, plan, tracker).await?;
-        self.lock_adhoc_queries().insert(query.id.to_string(), Arc::clone(&query.graph));
-        Ok(query)
+    /// Returns whether no query is running.
+    pub(super) fn is_idle(&self) -> bool {
+        self.server.state.task_manager.get_running_job_cache().is_empty()
     }
 
-    /// Submits a plan and returns a handle to the running query.
-    pub(super) async fn submit(
+    /// Starts one attempt at running a plan.
+    pub(super) async fn start_attempt(
         &self,
         name: &str,
         context: SessionContext,
+        config: SessionConfig,
         plan: Arc<dyn ExecutionPlan>,
         tracker: &QueryProgressTracker,
-    ) -> Result<RunningQuery, DataError> {
+    ) -> Result<QueryAttempt, DataError> {
         let id = JobId::from(self.query_ids.next_id().await);
-        let config = Arc::new(
-            context
-                .copied_config()
-                .with_extension(Arc::new(TaskAttempts::new(tracker.clone())))
-                .with_extension(Arc::new(ReportedMetrics::default())),
-        );
+        let settings = config::query_settings(&config);
+        let config = config.with_extension(Arc::new(TaskAttempts::new(tracker.clone())));
+        let config = Arc::new(config.with_extension(Arc::new(ReportedMetrics::default())));
         let graph = run_blocking(|| {
-            let (scheduler, session, planner) = (&self.server.scheduler_id, context.session_id(), &mut ReusingStagePlanner);
+            let planner: &mut dyn DistributedPlanner = if settings.uncut { &mut UncutPlanner } else { &mut ReusingStagePlanner };
+            let (scheduler, session) = (&self.server.scheduler_id, context.session_id());
             StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)
                 .map_err(|e| super::parse_task_error(&e.to_string()))
         })?;
@@ -290,10 +297,13 @@ impl QueryScheduler {
             let workers = scheduler.workers.write().await;
             let graph = submit_graph(&scheduler.server, Box::new(graph), context, sender).await;
             let graph = graph.map_err(|e| DataError::internal("query engine", e))?;
+            if settings.replica_dir.is_empty() {
+                scheduler.lock_unreplicated_queries().insert(id.to_string(), Arc::clone(&graph));
+            }
             drop(workers);
             // Sending fails while there is no worker to receive the signal, which is harmless.
             drop(scheduler.signals.send(QuerySignal::TasksAvailable));
-            Ok(RunningQuery { id, statuses, scheduler, graph, tracker, outcome: None, has_ended: false })
+            Ok(QueryAttempt { id, settings, statuses, scheduler, graph, tracker, outcome: None, has_ended: false })
         });
         submission.await.map_err(|e| DataError::internal("query engine", e))?
     }
@@ -338,10 +348,11 @@ fn all_stages_succeeded(graph: &ExecutionGraphBox) -> bool {
     graph.stages().values().all(|stage| matches!(stage, ExecutionStage::Successful(_)))
 }
 
-/// A handle to a submitted query. Dropping it cancels the query and removes its shuffle data.
-pub(super) struct RunningQuery {
+/// A handle to one attempt at a query. Dropping it cancels the attempt and removes its shuffle data.
+pub(super) struct QueryAttempt {
     /// Ballista's job ID for the query.
-    pub(super) id: JobId,
+    id: JobId,
+    pub(super) settings: QuerySettings,
     statuses: mpsc::Receiver<JobStatus>,
     scheduler: QueryScheduler,
     graph: SharedExecutionGraph,
@@ -352,7 +363,7 @@ pub(super) struct RunningQuery {
     has_ended: bool,
 }
 
-impl RunningQuery {
+impl QueryAttempt {
     /// Waits for the query to end, calling `progress` periodically, and returns the locations of the final stage's
     /// output.
     ///
@@ -413,6 +424,10 @@ impl RunningQuery {
     pub(super) async fn final_stage_input_rows(&self) -> Result<u64, DataError> {
         let missing = || DataError::internal("query engine", "the stages of a finished query are not known");
         let graph = self.graph.read().await;
+        if self.settings.uncut {
+            let metrics = graph.session_config().get_extension::<ReportedMetrics>().ok_or_else(missing)?;
+            return Ok(metrics.get(1).exchanged_rows);
+        }
         let final_stage = graph.stages().values().find(|stage| stage.output_links().is_empty()).ok_or_else(missing)?;
         let ExecutionStage::Successful(final_stage) = final_stage else { return Err(missing()) };
         let mut rows = 0;
@@ -424,11 +439,11 @@ impl RunningQuery {
     }
 }
 
-impl Drop for RunningQuery {
+impl Drop for QueryAttempt {
     fn drop(&mut self) {
         let (id, scheduler, has_ended) = (self.id.clone(), self.scheduler.clone(), self.has_ended);
         self.tracker.lock().stop();
-        scheduler.lock_adhoc_queries().remove(id.as_str());
+        scheduler.lock_unreplicated_queries().remove(id.as_str());
         // Sending fails if there is no worker, in which case there is nothing to cancel.
         drop(scheduler.signals.send(QuerySignal::Cancel(id.to_string())));
         tokio::spawn(async move {

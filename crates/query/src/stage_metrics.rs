@@ -13,11 +13,14 @@ use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 
+use crate::shuffle::local_exchange::LocalExchangeExec;
+
 /// The names of the counters, in the order of [`StageMetrics::to_array`].
 pub(crate) const COUNTER_NAMES: [&str; 5] =
     ["peak_memory_bytes", "scanned_bytes", "shuffled_bytes", "spilled_bytes", "replicated_bytes"];
 /// A status has no field for text, so the plan is the name of a counter, after this prefix.
 const PLAN_PREFIX: &str = "plan:";
+const EXCHANGED_ROWS: &str = "exchanged_rows";
 const MAX_PLAN_BYTES: usize = 16 << 10;
 const MAX_OPERATOR_CHARS: usize = 200;
 
@@ -36,12 +39,18 @@ pub struct StageMetrics {
     pub replicated_bytes: u64,
     /// The operators of the first task that finished, one per line, each indented below its consumer.
     pub plan: String,
+    /// The rows of the last exchange within a task. In an uncut plan that writes, these are the rows written.
+    pub exchanged_rows: u64,
 }
 
 impl StageMetrics {
     /// Collects the metrics of the operators of a plan that has run.
     pub(crate) fn from_plan(plan: &dyn ExecutionPlan) -> Self {
-        let mut totals = Self::default();
+        let mut spine = std::iter::successors(Some(plan), |&operator| operator.children().pop().map(|child| child.as_ref()));
+        let exchange = spine.find(|operator| operator.is::<LocalExchangeExec>());
+        let exchanged_rows = exchange.and_then(|exchange| exchange.metrics()?.output_rows()).unwrap_or(0) as u64;
+
+        let mut totals = Self { exchanged_rows, ..Self::default() };
         let mut pending = vec![(plan, 0)];
         while let Some((operator, depth)) = pending.pop() {
             let is_shown = operator.name() != "CancellableExec";
@@ -67,7 +76,7 @@ impl StageMetrics {
     /// Returns the form in which a task reports its metrics.
     pub(crate) fn encode(&self) -> MetricsSet {
         let counters = ExecutionPlanMetricsSet::new();
-        for (name, value) in COUNTER_NAMES.into_iter().zip(self.to_array()) {
+        for (name, value) in COUNTER_NAMES.into_iter().zip(self.to_array()).chain([(EXCHANGED_ROWS, self.exchanged_rows)]) {
             MetricBuilder::new(&counters).global_counter(name).add(value as usize);
         }
         MetricBuilder::new(&counters).global_counter(format!("{PLAN_PREFIX}{}", self.plan));
@@ -81,6 +90,8 @@ impl StageMetrics {
             let Some(Metric::Count(counter)) = metric.metric else { continue };
             if let Some(index) = COUNTER_NAMES.iter().position(|name| *name == counter.name) {
                 values[index] = counter.value;
+            } else if counter.name == EXCHANGED_ROWS {
+                self.exchanged_rows += counter.value;
             } else if let Some(plan) = counter.name.strip_prefix(PLAN_PREFIX).filter(|_| self.plan.is_empty()) {
                 self.plan = plan.trim_end().to_owned();
             }

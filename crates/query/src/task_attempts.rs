@@ -84,7 +84,6 @@ impl TaskAttempts {
             let is_straggler = |task: &&TaskInfo| {
                 matches!(task.task_status, Status::Running(_))
                     && task.scheduled_time + limit_ms < now_ms
-                    && task.vcores_consumed <= vcores
                     && !state.settled.contains(&(*stage_id, task.task_id))
             };
             stragglers.extend(stage.task_infos.iter().filter(is_straggler).map(|task| (*stage_id, task.clone())));
@@ -94,7 +93,7 @@ impl TaskAttempts {
         // The graph gives mutable access to a stage only while it has pending tasks, so withdraw the task and put it back.
         let stage = withdraw(graph, (stage_id, original.task_id))?;
         let (task_id, partitions) = (stage.task_infos.len(), original.global_input_partition_ids.clone());
-        let (vcores_consumed, twin) = (original.vcores_consumed, create_task_info(executor_id.to_owned(), task_id));
+        let (vcores_consumed, twin) = (original.vcores_consumed.min(vcores), create_task_info(executor_id.to_owned(), task_id));
         stage.task_infos.push(TaskInfo { global_input_partition_ids: partitions.clone(), vcores_consumed, ..twin });
         stage.task_infos[original.task_id] = original.clone();
         state.settled.extend([(stage_id, original.task_id), (stage_id, task_id)]);

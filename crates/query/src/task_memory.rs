@@ -3,7 +3,9 @@
 //! A *slot* is the capacity to run one task: each slot gets an equal part of the query memory. The module also defines
 //! the [`MemoryMode`]s in which a query is retried after it runs out of memory.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use ballista_executor::runtime_cache::MemoryPoolPolicy;
 use datafusion::common::Result;
@@ -11,9 +13,8 @@ use datafusion::execution::memory_pool::{
     FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation, PeakRecordingPool,
 };
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::prelude::SessionConfig;
 use sheaf_sql::physical::QuerySettings;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::QueryWorker;
 use super::bucket::external_error;
@@ -23,6 +24,9 @@ pub trait QueryMemory: Send + Sync {
     /// Reserves all memory that is available for queries. Returns its size in bytes and a guard that releases it when
     /// dropped.
     fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>);
+
+    /// Reserves other memory for a part of a result that waits for its client, if there is room.
+    fn try_reserve_result(&self, bytes: u64) -> Option<Box<dyn Send + Sync>>;
 }
 
 /// Queries may use a worker's memory budget divided by this number.
@@ -98,10 +102,19 @@ struct MemoryLease {
     bytes: usize,
     /// The number of tasks that fit. It is below the worker's slots if cached shards are in use and leave less memory.
     slots: usize,
-    /// One permit per slot. A running task holds one permit, or all of them in exclusive mode.
+    /// One permit per slot. A running task holds one for each partition, or all of them if it is exclusive or uncut.
     permits: Arc<Semaphore>,
+    /// Notified when a task has to wait for permits.
+    demand: Notify,
     /// Returns the memory to the worker's budget when it is dropped.
     _grant: Box<dyn Send + Sync>,
+}
+
+impl MemoryLease {
+    /// Returns the number of slots for a task with this many partitions.
+    fn count_slots(&self, settings: &QuerySettings, partitions: usize) -> usize {
+        if settings.exclusive || settings.uncut { self.slots } else { partitions.clamp(1, self.slots) }
+    }
 }
 
 impl TaskMemory {
@@ -114,11 +127,13 @@ impl TaskMemory {
     pub(super) fn policy(self: Arc<Self>) -> MemoryPoolPolicy {
         Arc::new(move |base, config, vcores| {
             let lease = self.lease();
-            let slots = if is_exclusive(config) { lease.slots } else { (vcores as usize).clamp(1, lease.slots) };
+            let settings = config.options().extensions.get::<QuerySettings>().cloned().unwrap_or_default();
+            let slot_bytes = lease.bytes / lease.slots;
+            let bytes = slot_bytes * lease.count_slots(&settings, vcores as usize);
             // The disk manager is shared by all tasks, so the limit follows the memory of one slot.
-            base.disk_manager
-                .set_max_spill_merge_fan_in((lease.bytes / lease.slots / BYTES_PER_MERGED_FILE).max(MIN_MERGED_FILES));
-            let pool = TaskPool { pool: FairSpillPool::new(lease.bytes / lease.slots * slots), _lease: lease };
+            base.disk_manager.set_max_spill_merge_fan_in((slot_bytes / BYTES_PER_MERGED_FILE).max(MIN_MERGED_FILES));
+            let partition_bytes = if settings.exclusive { bytes } else { slot_bytes };
+            let pool = TaskPool { pool: FairSpillPool::new(bytes), partition_bytes, _lease: lease };
             RuntimeEnvBuilder::from_runtime_env(&base)
                 .with_memory_pool(Arc::new(PeakRecordingPool::new(Arc::new(pool))))
                 .build_arc()
@@ -128,10 +143,26 @@ impl TaskMemory {
     /// Waits until enough slots are free for a task, and returns the permit that holds them.
     ///
     /// The task's memory pool must already exist, because the pool keeps the lease alive.
-    pub(super) async fn admit(&self, config: &SessionConfig) -> Result<OwnedSemaphorePermit> {
+    pub(super) async fn admit(&self, settings: &QuerySettings, partitions: usize) -> Result<OwnedSemaphorePermit> {
         let lease = self.lease();
-        let slots = if is_exclusive(config) { lease.slots } else { 1 };
+        let slots = lease.count_slots(settings, partitions);
+        if slots < lease.slots && slots > lease.permits.available_permits() {
+            lease.demand.notify_one();
+        }
         Arc::clone(&lease.permits).acquire_many_owned(slots as u32).await.map_err(external_error)
+    }
+
+    /// Makes an uncut task give up a quarter of its slots and of its pool once another task waits. Never returns.
+    pub(super) async fn share_on_demand(&self, permit: &mut OwnedSemaphorePermit, pool: &Arc<dyn MemoryPool>) -> Infallible {
+        let lease = self.lease();
+        lease.demand.notified().await;
+        let slots = lease.slots.div_ceil(4);
+        let shared = MemoryConsumer::new("other queries").register(pool);
+        while shared.try_grow(lease.bytes / lease.slots * slots).is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        drop(permit.split(slots));
+        std::future::pending().await
     }
 
     /// Returns the current lease, or reserves the query memory if no task holds one.
@@ -141,21 +172,18 @@ impl TaskMemory {
             let (bytes, grant) = self.source.reserve_all();
             let slots = slots_within(bytes, self.slots);
             let permits = Arc::new(Semaphore::new(slots));
-            let lease = Arc::new(MemoryLease { bytes: bytes as usize, slots, permits, _grant: grant });
+            let lease = Arc::new(MemoryLease { bytes: bytes as usize, slots, permits, demand: Notify::new(), _grant: grant });
             *current = Arc::downgrade(&lease);
             lease
         })
     }
 }
 
-/// Returns whether the query runs in [`MemoryMode::Exclusive`].
-fn is_exclusive(config: &SessionConfig) -> bool {
-    config.options().extensions.get::<QuerySettings>().is_some_and(|settings| settings.exclusive)
-}
-
 /// The memory pool of one task.
 struct TaskPool {
     pool: FairSpillPool,
+    /// The limit that the pool reports. Operators size the buffers of one partition by it.
+    partition_bytes: usize,
     _lease: Arc<MemoryLease>,
 }
 
@@ -201,7 +229,7 @@ impl MemoryPool for TaskPool {
     }
 
     fn memory_limit(&self) -> MemoryLimit {
-        self.pool.memory_limit()
+        MemoryLimit::Finite(self.partition_bytes)
     }
 }
 
@@ -209,6 +237,7 @@ impl MemoryPool for TaskPool {
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use datafusion::execution::runtime_env::RuntimeEnv;
+    use datafusion::prelude::SessionConfig;
     use futures::FutureExt;
 
     use super::*;
@@ -218,6 +247,10 @@ mod tests {
     impl QueryMemory for FixedMemory {
         fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>) {
             (self.0, Box::new(()))
+        }
+
+        fn try_reserve_result(&self, _: u64) -> Option<Box<dyn Send + Sync>> {
+            None
         }
     }
 
@@ -239,7 +272,7 @@ mod tests {
         let (shared, exclusive) = (runtime(false), runtime(true));
         assert!(matches!(shared.memory_pool.memory_limit(), MemoryLimit::Finite(bytes) if bytes == 50 << 20));
         assert!(matches!(exclusive.memory_pool.memory_limit(), MemoryLimit::Finite(bytes) if bytes == 100 << 20));
-        let admit = |exclusive| memory.admit(&config(exclusive)).now_or_never();
+        let admit = |exclusive| memory.admit(&QuerySettings { exclusive, ..Default::default() }, 1).now_or_never();
         let (first, second) = (admit(false).unwrap(), admit(false).unwrap());
         assert!(admit(false).is_none());
         drop(first);

@@ -1,46 +1,56 @@
-//! Task execution on a worker: wraps Ballista's execution engine with cancellation, retries and shuffle replication.
+//! Task execution on a worker: prepares a task's plan, and runs it with cancellation, retries and shuffle replication.
 //!
 //! A running task can be canceled. A failed shuffle fetch causes a retry of the task instead of a stage rollback. For a
 //! job's query, the task's output is replicated to the object store before it counts as done.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use ballista_core::JobId;
 use ballista_core::error::BallistaError;
-use ballista_core::serde::protobuf::{RuntimeStatsReport, ShuffleWritePartition, TaskColumnStats, WindowStateReport};
-use ballista_executor::execution_engine::{DefaultExecutionEngine, ExecutionEngine, QueryStageExecutor};
+use ballista_core::execution_plans::{ShuffleReaderExec, SortShuffleWriterExec};
+use ballista_core::serde::protobuf::ShuffleWritePartition;
+use ballista_executor::execution_engine::{ExecutionEngine, QueryStageExecutor};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::PeakRecordingPool;
-use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::metrics::MetricsSet;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
 use datafusion::prelude::SessionConfig;
 use sheaf_dataset::query::INPUT_CHANGED_PREFIX;
 use sheaf_errors::UserCodeError;
 use sheaf_runtime::hold;
 use sheaf_sql::physical::{QuerySettings, substitute_operators};
 use sheaf_sql::python::PythonQueryError;
+use sheaf_sql::traversal::TreeTraversal;
 use sheaf_storage::error::DataError;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
 use super::WORKER_LOCAL_ERROR_PREFIX;
 use super::task_memory::TaskMemory;
-use crate::shuffle::fetch_proxy::FetchProxyPool;
+use crate::config::query_settings;
+use crate::shuffle::fetch::{BlockFetcher, FETCH_FAILED_PREFIX};
+use crate::shuffle::file::ShuffleFileId;
+use crate::shuffle::held_results::HeldResults;
+use crate::shuffle::local_exchange::LocalExchangeExec;
 use crate::shuffle::local_read::LocalShuffleLinker;
+use crate::shuffle::reader::BlockReaderExec;
 use crate::shuffle::replication::ShuffleReplicas;
+use crate::shuffle::writer::{BlockAssignment, TaskWriter};
 use crate::spare_slots::TaskSlots;
 use crate::stage_metrics::StageMetrics;
-use crate::workarounds::cancellable_exec::{ExecutedPlan, make_cancellable};
-use crate::workarounds::large_blocks::stream_large_blocks;
+use crate::workarounds::cancellable_exec::make_cancellable;
 
 /// Delay before a transient failure is reported for retry. It gives the coordinator time to detect a lost worker.
 const RETRY_DELAY: Duration = Duration::from_millis(700);
+/// The time for which the tasks of a query may still arrive after it has ended.
+const LATE_TASK_TIME: Duration = Duration::from_secs(60);
 
 /// The cancellation tokens of the queries that this process works on, by query ID.
 #[derive(Debug, Clone, Default)]
@@ -66,37 +76,49 @@ impl QueryCancellationTokens {
         tokens.drain().for_each(|(_, token)| token.cancel());
     }
 
-    /// Drops the token of a query that has ended.
-    pub(super) fn remove(&self, query_id: &str) {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(query_id);
+    /// Drops the token of a query that has ended, after [`LATE_TASK_TIME`].
+    pub(super) fn remove_later(&self, query_id: &str) {
+        let tokens = Arc::clone(&self.tokens);
+        let query_id = query_id.to_owned();
+        tokio::spawn(async move {
+            tokio::time::sleep(LATE_TASK_TIME).await;
+            tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(&query_id);
+        });
     }
 }
 
-/// Wraps Ballista's default execution engine.
+/// Creates the tasks of a worker, and holds what they share. Cheap to clone.
+#[derive(Clone)]
 pub(super) struct SheafExecutionEngine {
-    inner: DefaultExecutionEngine,
-    cancellation_tokens: QueryCancellationTokens,
-    wake_signal: Arc<Notify>,
-    replicas: ShuffleReplicas,
-    local_shuffle: LocalShuffleLinker,
-    fetch_proxies: FetchProxyPool,
-    memory: Arc<TaskMemory>,
-    slots: Arc<TaskSlots>,
+    pub(super) cancellation_tokens: QueryCancellationTokens,
+    /// Notified when a task ends, so that the worker reports it immediately.
+    pub(super) wake_signal: Arc<Notify>,
+    pub(super) replicas: ShuffleReplicas,
+    pub(super) local_shuffle: LocalShuffleLinker,
+    pub(super) fetcher: BlockFetcher,
+    pub(super) results: HeldResults,
+    pub(super) memory: Arc<TaskMemory>,
+    pub(super) slots: Arc<TaskSlots>,
 }
 
 impl SheafExecutionEngine {
-    /// Creates the engine. `wake_signal` is notified when a task ends, so that the worker reports it immediately.
-    pub(super) fn new(
-        fetch_proxies: FetchProxyPool,
-        cancellation_tokens: QueryCancellationTokens,
-        wake_signal: Arc<Notify>,
-        replicas: ShuffleReplicas,
-        local_shuffle: LocalShuffleLinker,
-        memory: Arc<TaskMemory>,
-        slots: Arc<TaskSlots>,
-    ) -> Self {
-        let inner = DefaultExecutionEngine::with_client_pool(Arc::new(fetch_proxies.clone()));
-        Self { inner, cancellation_tokens, wake_signal, replicas, local_shuffle, fetch_proxies, memory, slots }
+    /// Returns the plan below a stage's writer, with the operators that this worker runs.
+    fn prepare_input(&self, stage: &Arc<dyn ExecutionPlan>, settings: &QuerySettings) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut input = stage.children()[0];
+        if settings.uncut {
+            // Skip the operator that merges the partitions.
+            input = input.children()[0];
+        }
+        let prepared = substitute_operators(Arc::clone(input))?.transform_up(|node| {
+            if let Some(reader) = node.downcast_ref::<ShuffleReaderExec>() {
+                reader.partition.iter().flatten().for_each(|block| self.local_shuffle.link_file(block));
+                let reader = BlockReaderExec::new(reader.clone(), self.fetcher.clone(), settings.block_bytes);
+                return Ok(Transformed::yes(Arc::new(reader) as Arc<dyn ExecutionPlan>));
+            }
+            let exchange = LocalExchangeExec::substitute(&node).filter(|_| settings.uncut);
+            Ok(exchange.map_or_else(|| Transformed::no(node), Transformed::yes))
+        });
+        Ok(prepared?.data)
     }
 }
 
@@ -111,139 +133,116 @@ impl ExecutionEngine for SheafExecutionEngine {
         work_dir: &str,
         config: &SessionConfig,
     ) -> Result<Arc<dyn QueryStageExecutor>> {
-        let settings = config.options().extensions.get::<QuerySettings>();
-        let replica_dir = settings.map(|s| s.replica_dir.clone()).filter(|directory| !directory.is_empty());
-        if let Some(replica_dir) = &replica_dir {
-            self.replicas.register_query(job_id.as_str(), replica_dir);
+        let settings = query_settings(config);
+        if !settings.replica_dir.is_empty() {
+            self.replicas.register_query(job_id.as_str(), &settings.replica_dir);
         }
-        let (token, job) = (self.cancellation_tokens.token(job_id.as_str()), job_id.as_str().to_owned());
-        self.local_shuffle.link_plan_inputs(&plan)?;
-        // Prepare the plan for this worker: substitute faster operators, stream oversized shuffle blocks, and add
-        // cancellation checks.
-        let block_bytes = settings.map(|s| s.block_bytes).filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
-        let executed = ExecutedPlan::default();
-        let plan = make_cancellable(
-            stream_large_blocks(substitute_operators(plan)?, block_bytes, work_dir, &self.fetch_proxies)?,
-            &token,
-            &executed,
-        )?;
-        let stage_dir = Path::new(work_dir).join(&job).join(stage_id.to_string());
-        let inner =
-            self.inner.create_query_stage_exec(job_id, stage_id, task_id, global_output_partition_ids, plan, work_dir, config)?;
-        let replicas = replica_dir.is_some().then(|| self.replicas.clone());
-        let (wake_signal, memory) = (Arc::clone(&self.wake_signal), Arc::clone(&self.memory));
-        let slots = settings.is_some_and(|s| s.uses_python).then(|| Arc::clone(&self.slots));
-        Ok(Arc::new(TaskRunner {
-            inner,
-            executed,
-            metrics: OnceLock::new(),
-            token,
-            wake_signal,
-            memory,
-            slots,
-            replicas,
-            job,
-            stage_id,
-            stage_dir,
-        }))
+        let token = self.cancellation_tokens.token(job_id.as_str());
+        let input = make_cancellable(self.prepare_input(&plan, &settings)?, &token)?;
+
+        // Ballista takes one slot for a task, however many partitions it has. An uncut task leaves the others free, so
+        // that the tasks of later queries reach the worker and ask for a share of the memory.
+        let partitions = if settings.uncut { 1 } else { input.output_partitioning().partition_count() };
+        let extra_slots = (1..partitions).map_while(|_| Arc::clone(&self.slots.free).try_acquire_owned().ok()).collect();
+
+        let assignment = match plan.output_partitioning() {
+            Partitioning::Hash(keys, count) if plan.is::<SortShuffleWriterExec>() => BlockAssignment::Hash(keys.clone(), *count),
+            _ => BlockAssignment::PassThrough(global_output_partition_ids),
+        };
+        let file = ShuffleFileId { query: job_id.to_string(), stage: stage_id, task: task_id as u64 };
+        let path = file.path_in(Path::new(work_dir));
+        let results = settings.uncut.then(|| self.results.clone());
+        let writer = Arc::new(TaskWriter { input, assignment, file, path, results, token });
+        Ok(Arc::new(TaskRunner { engine: self.clone(), settings, writer, extra_slots, metrics: OnceLock::new() }))
     }
 }
 
 /// Executes one task of a query stage.
 struct TaskRunner {
-    inner: Arc<dyn QueryStageExecutor>,
-    executed: ExecutedPlan,
+    engine: SheafExecutionEngine,
+    settings: QuerySettings,
+    writer: Arc<TaskWriter>,
+    /// The slots for the partitions after the first.
+    extra_slots: Vec<OwnedSemaphorePermit>,
     /// The metrics, once the task has succeeded.
     metrics: OnceLock<StageMetrics>,
-    token: CancellationToken,
-    wake_signal: Arc<Notify>,
-    memory: Arc<TaskMemory>,
-    /// The slots of the worker, if the task may call Python.
-    slots: Option<Arc<TaskSlots>>,
-    replicas: Option<ShuffleReplicas>,
-    /// The query ID, which Ballista calls the job ID.
-    job: String,
-    stage_id: usize,
-    /// The local directory to which the task's stage writes.
-    stage_dir: PathBuf,
 }
 
 /// Wakes Ballista's poll loop, which reports finished tasks but otherwise sleeps for a second. Ballista drops a task
 /// once its status is ready to be reported.
 impl Drop for TaskRunner {
     fn drop(&mut self) {
-        self.wake_signal.notify_one();
+        self.extra_slots.clear();
+        self.engine.wake_signal.notify_one();
     }
 }
 
 impl fmt::Debug for TaskRunner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.inner, f)
+        fmt::Debug::fmt(&self.writer.file, f)
     }
 }
 
 impl fmt::Display for TaskRunner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.inner, f)
+        f.write_str(&self.writer.file.name())
     }
 }
 
 #[async_trait]
 impl QueryStageExecutor for TaskRunner {
     async fn execute_query_stage(&self, task_id: usize, context: Arc<TaskContext>) -> Result<Vec<ShuffleWritePartition>> {
-        tracing::debug!(query = self.job, stage = self.stage_id, task = task_id, "query task started");
+        let file = &self.writer.file;
+        tracing::debug!(query = file.query, stage = file.stage, task = task_id, "query task started");
         if hold::is_enabled() {
             let held = tokio::task::spawn_blocking(|| hold::wait_while_held("task", 0)).await;
             let held = held.map_err(|error| DataFusionError::Execution(error.to_string()))?;
             held.map_err(|error| DataFusionError::Execution(error.to_string()))?;
         }
-        let execution = async {
-            let permit = self.memory.admit(context.session_config()).await?;
-            let _spare_slot = self.slots.as_ref().map(|slots| slots.watch_task(&self.job, permit.semaphore()));
-            self.inner.execute_query_stage(task_id, Arc::clone(&context)).await
+        let written = tokio::select! {
+            biased;
+            () = self.writer.token.cancelled() => return Err(wrap_ballista_error(BallistaError::Cancelled)),
+            written = self.write_output(&context) => written,
         };
-        let partitions = tokio::select! {
-            partitions = execution => partitions,
-            () = self.token.cancelled() => return Err(wrap_ballista_error(BallistaError::Cancelled)),
+        let (partitions, file_bytes) = match written {
+            Ok(written) => written,
+            // Ballista reports a shared error in the form that `parse_task_error` reads, whatever its kind.
+            Err(error) => return Err(self.classify_error(DataFusionError::Shared(Arc::new(error))).await),
         };
-        let partitions = match partitions {
-            Ok(partitions) => partitions,
-            Err(error) => return Err(self.classify_error(error).await),
-        };
-        let mut metrics = self.executed.get().map(|plan| StageMetrics::from_plan(plan.as_ref())).unwrap_or_default();
+        let mut metrics = StageMetrics::from_plan(self.writer.input.as_ref());
         let pool = PeakRecordingPool::from_pool(context.memory_pool().as_ref());
         metrics.peak_memory_bytes = pool.map_or(0, PeakRecordingPool::peak_reserved) as u64;
-        for file in output_files(&self.stage_dir, &partitions) {
-            let bytes = file.metadata()?.len();
-            metrics.shuffled_bytes += bytes;
-            if let Some(replicas) = &self.replicas {
-                replicas.upload(&self.job, self.stage_id, &self.stage_dir, &file).await.map_err(to_task_error)?;
-                metrics.replicated_bytes += bytes;
-            }
+        metrics.shuffled_bytes = file_bytes;
+        if !self.settings.replica_dir.is_empty() && !partitions.is_empty() {
+            self.engine.replicas.upload(file, &self.writer.path).await.map_err(to_task_error)?;
+            metrics.replicated_bytes = file_bytes;
         }
         self.metrics.get_or_init(|| metrics);
-        tracing::debug!(query = self.job, stage = self.stage_id, task = task_id, "query task done");
+        tracing::debug!(query = file.query, stage = file.stage, task = task_id, "query task done");
         Ok(partitions)
     }
 
     fn collect_plan_metrics(&self) -> Vec<MetricsSet> {
         self.metrics.get().map(StageMetrics::encode).into_iter().collect()
     }
-
-    fn collect_runtime_stats_reports(&self) -> Vec<RuntimeStatsReport> {
-        self.inner.collect_runtime_stats_reports()
-    }
-
-    fn collect_window_state_reports(&self) -> Result<Vec<WindowStateReport>> {
-        self.inner.collect_window_state_reports()
-    }
-
-    fn collect_column_stats(&self) -> Vec<TaskColumnStats> {
-        self.inner.collect_column_stats()
-    }
 }
 
 impl TaskRunner {
+    /// Waits for memory, and runs the plan. Returns its blocks and the size of its shuffle file.
+    async fn write_output(&self, context: &Arc<TaskContext>) -> Result<(Vec<ShuffleWritePartition>, u64)> {
+        let SheafExecutionEngine { memory, slots, .. } = &self.engine;
+        let mut permit = memory.admit(&self.settings, 1 + self.extra_slots.len()).await?;
+        if self.settings.uncut {
+            // All partitions must run at once, or the exchanges would buffer the rows of the others.
+            return tokio::select! {
+                written = self.writer.write(usize::MAX, context) => written,
+                never = memory.share_on_demand(&mut permit, context.memory_pool()) => match never {},
+            };
+        }
+        let _spare_slot = self.settings.uses_python.then(|| slots.watch_task(&self.writer.file.query, permit.semaphore()));
+        self.writer.write(permit.num_permits(), context).await
+    }
+
     /// Converts worker-local and transient errors into I/O errors, which Ballista's scheduler retries.
     ///
     /// A fetch failure is never reported as such. The scheduler would roll the stage back, and Ballista 55.0.0 then
@@ -288,27 +287,10 @@ fn is_worker_local(error: &DataFusionError) -> bool {
 /// Returns whether the error is transient, so that a retry may succeed.
 fn is_transient(error: &DataFusionError) -> bool {
     std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |e| e.source()).any(|e| {
-        let is_fetch_error = |e: &BallistaError| {
-            matches!(
-                e,
-                BallistaError::FetchFailed(..)
-                    | BallistaError::GrpcError(_)
-                    | BallistaError::GrpcActionError(_)
-                    | BallistaError::GrpcConnectionError(_)
-                    | BallistaError::TonicError(_)
-            )
-        };
-        e.downcast_ref::<BallistaError>().is_some_and(is_fetch_error)
-            || e.downcast_ref::<DataError>().is_some_and(DataError::is_retryable)
+        e.downcast_ref::<DataError>().is_some_and(DataError::is_retryable)
             || matches!(e.downcast_ref(), Some(object_store::Error::Generic { .. }))
-    }) || [FETCH_FAILED_PATTERN, BROKEN_TRANSFER_PATTERN].iter().any(|pattern| error.to_string().contains(pattern))
+    }) || error.to_string().contains(FETCH_FAILED_PREFIX)
 }
-
-/// Identifies a failed shuffle fetch in an error that is only available as a string.
-const FETCH_FAILED_PATTERN: &str = "FetchFailed";
-/// Identifies a connection that broke during a transfer. Arrow converts the gRPC status to a string and reports it as
-/// an IPC error.
-const BROKEN_TRANSFER_PATTERN: &str = "Ipc error: code: '";
 
 fn wrap_ballista_error(error: BallistaError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
@@ -322,24 +304,6 @@ fn to_task_error(error: DataError) -> DataFusionError {
     }
 }
 
-/// Returns the data and index files that a task wrote under its stage's directory.
-fn output_files(stage_dir: &Path, partitions: &[ShuffleWritePartition]) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for partition in partitions {
-        let data_file = match (partition.is_sort_shuffle, partition.file_id) {
-            (true, Some(file)) => stage_dir.join(file.to_string()).join("data.arrow"),
-            (false, Some(file)) => stage_dir.join(partition.partition_id.to_string()).join(format!("data-{file}.arrow")),
-            (_, None) => stage_dir.join(partition.partition_id.to_string()).join("data.arrow"),
-        };
-        for file in [data_file.with_extension("arrow.index"), data_file] {
-            if !files.contains(&file) && file.exists() {
-                files.push(file);
-            }
-        }
-    }
-    files
-}
-
 #[cfg(test)]
 mod tests {
     use arrow::error::ArrowError;
@@ -349,9 +313,7 @@ mod tests {
     #[test]
     fn a_broken_shuffle_transfer_is_a_transient_error() {
         let ipc = |text: &str| DataFusionError::ArrowError(Box::new(ArrowError::IpcError(text.to_owned())), None);
-        assert!(is_transient(&ipc(
-            "code: 'Unknown error', message: \"h2 protocol error: error reading a body from connection\""
-        )));
+        assert!(is_transient(&ipc(&format!("{FETCH_FAILED_PREFIX}h2 protocol error: error reading a body from connection"))));
         assert!(!is_transient(&ipc("Unable to get root as message: range out of bounds")));
     }
 }

@@ -15,6 +15,8 @@ const BLOCK_BYTES: &str = "block_bytes";
 const EXCLUSIVE: &str = "exclusive";
 /// The key of [`QuerySettings::uses_python`].
 const USES_PYTHON: &str = "uses_python";
+/// The key of [`QuerySettings::uncut`].
+const UNCUT: &str = "uncut";
 
 /// Settings that are sent with every task of a query.
 #[derive(Debug, Clone, Default)]
@@ -24,12 +26,14 @@ pub struct QuerySettings {
     pub replica_dir: String,
     /// The maximum size in bytes of a hash join's build side partition in memory. 0 selects sort-merge joins.
     pub build_bytes: usize,
-    /// The size in bytes above which a shuffle block of another machine is streamed instead of buffered. 0 means no limit.
+    /// The size in bytes above which a shuffle block of another machine is streamed instead of buffered.
     pub block_bytes: usize,
     /// Whether each task reserves all the query memory of its worker, and therefore runs alone.
     pub exclusive: bool,
     /// Whether the query belongs to a job with Python code.
     pub uses_python: bool,
+    /// Whether the whole plan runs as one task, on all threads of a worker.
+    pub uncut: bool,
 }
 
 /// Implemented manually, because DataFusion's `extensions_options!` macro loses the key prefix when the settings are
@@ -55,6 +59,7 @@ impl ExtensionOptions for QuerySettings {
             BLOCK_BYTES => self.block_bytes = value.parse().map_err(|_| invalid())?,
             EXCLUSIVE => self.exclusive = value.parse().map_err(|_| invalid())?,
             USES_PYTHON => self.uses_python = value.parse().map_err(|_| invalid())?,
+            UNCUT => self.uncut = value.parse().map_err(|_| invalid())?,
             other => return Err(DataFusionError::Configuration(format!("unknown query setting `{other}`"))),
         }
         Ok(())
@@ -71,6 +76,7 @@ impl ExtensionOptions for QuerySettings {
             entry(BLOCK_BYTES, self.block_bytes.to_string(), "largest remote shuffle block that is buffered"),
             entry(EXCLUSIVE, self.exclusive.to_string(), "whether a task takes all query memory of its worker"),
             entry(USES_PYTHON, self.uses_python.to_string(), "whether the job has Python code"),
+            entry(UNCUT, self.uncut.to_string(), "whether the whole plan runs as one task"),
         ]
     }
 }

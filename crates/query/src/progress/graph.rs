@@ -39,10 +39,16 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, mut metrics: Stag
     let writes_shards = labels.iter().any(|label| label == describe::WRITE_LABEL);
     let (mut rows, mut durations_ms, mut running_executors, mut running_durations_ms) =
         (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut finished_partitions = 0;
     for task in stage.task_infos().unwrap_or_default() {
         match &task.task_status {
             Status::Successful(_) => {
-                rows.push(if writes_shards { task_input_rows(stage, task) } else { task_rows(&task.task_status) });
+                finished_partitions += task.global_input_partition_ids.len();
+                rows.push(if writes_shards {
+                    task_input_rows(stage, task) + metrics.exchanged_rows
+                } else {
+                    task_rows(&task.task_status)
+                });
                 durations_ms.push(task.end_exec_time.saturating_sub(task.start_exec_time) as u64);
             }
             Status::Running(running_task) => {
@@ -62,7 +68,7 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, mut metrics: Stag
         state,
         tasks: tasks as u32,
         // One task may cover all partitions of its stage.
-        tasks_done: if state == StageState::Done { tasks } else { rows.len() } as u32,
+        tasks_done: if state == StageState::Done { tasks } else { finished_partitions } as u32,
         running_executors,
         rows: rows.iter().sum(),
         busy_ms,

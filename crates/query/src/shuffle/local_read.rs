@@ -2,7 +2,7 @@
 //!
 //! Each worker registers a symlink to its shuffle directory in a *registry* directory that only the current user can
 //! access. Before a task starts, the shuffle files that it needs from such workers are hard-linked into its own
-//! worker's directory, where Ballista reads them as local files. Files that cannot be linked are fetched over the
+//! worker's directory, where they are read as local files. Files that cannot be linked are fetched over the
 //! network.
 
 use std::fs;
@@ -10,13 +10,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use ballista_core::execution_plans::ShuffleReaderExec;
 use ballista_core::serde::scheduler::PartitionLocation;
-use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::physical_plan::ExecutionPlan;
-use sheaf_sql::traversal::TreeTraversal;
-use std::sync::Arc;
+
+use crate::shuffle::file::ShuffleFileId;
 
 /// Finds and links the shuffle files of other workers on this machine.
 #[derive(Debug, Clone)]
@@ -73,37 +69,18 @@ impl LocalShuffleLinker {
         }
     }
 
-    /// Hard-links the shuffle files that `plan` reads from other workers on this machine.
-    pub(crate) fn link_plan_inputs(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<()> {
-        let Some(registry) = &self.registry else { return Ok(()) };
-        plan.apply(|node| {
-            if let Some(reader) = node.downcast_ref::<ShuffleReaderExec>() {
-                for location in reader.partition.iter().flatten() {
-                    self.link_file(registry, location)?;
-                }
-            }
-            Ok(TreeNodeRecursion::Continue)
-        })?;
-        Ok(())
-    }
-
-    /// Links one shuffle file, if it is on this machine and not linked yet. A failure to link is only logged.
-    fn link_file(&self, registry: &Path, location: &PartitionLocation) -> Result<()> {
-        let target = location.path(&self.work_dir.display().to_string())?;
-        let source = location.path(&registry.join(&location.executor_meta.id).display().to_string())?;
+    /// Links the file of a block, if it is on this machine and not linked yet. A failure to link is only logged.
+    pub(crate) fn link_file(&self, block: &PartitionLocation) {
+        let Some(registry) = &self.registry else { return };
+        let file = ShuffleFileId::of(block);
+        let target = file.path_in(&self.work_dir);
+        let source = file.path_in(&registry.join(&block.executor_meta.id));
         if target.exists() || !source.exists() {
-            return Ok(());
+            return;
         }
-        // Link the index first, because readers only check that the data file exists.
-        let index = |data: &Path| data.with_extension("arrow.index");
-        let result = match location.is_sort_shuffle {
-            true => create_hard_link(&index(&source), &index(&target)).and_then(|()| create_hard_link(&source, &target)),
-            false => create_hard_link(&source, &target),
-        };
-        if let Err(error) = result {
+        if let Err(error) = create_hard_link(&source, &target) {
             tracing::debug!(%error, file = %source.display(), "failed to link a local shuffle file; fetching it over the network");
         }
-        Ok(())
     }
 }
 
@@ -155,7 +132,7 @@ mod tests {
     };
     use std::os::unix::fs::PermissionsExt;
 
-    fn location(executor: &str, is_sort_shuffle: bool) -> PartitionLocation {
+    fn location(executor: &str) -> PartitionLocation {
         PartitionLocation {
             map_partition_id: 0,
             partition_id: PartitionId::new(&JobId::from("job"), 1, 0),
@@ -169,7 +146,7 @@ mod tests {
             },
             partition_stats: PartitionStats::default(),
             file_id: Some(3),
-            is_sort_shuffle,
+            is_sort_shuffle: false,
         }
     }
 
@@ -185,20 +162,15 @@ mod tests {
         let (ours, theirs) = (linker(root.path(), "ours"), linker(root.path(), "theirs"));
         let registration = theirs.register("them");
         let registry = ours.registry.clone().unwrap();
-        for is_sort_shuffle in [true, false] {
-            let location = location("them", is_sort_shuffle);
-            let source = location.path(&theirs.work_dir.display().to_string()).unwrap();
-            let target = location.path(&ours.work_dir.display().to_string()).unwrap();
-            ours.link_file(&registry, &location).unwrap();
-            assert!(!target.exists(), "nothing was written yet");
-            fs::create_dir_all(source.parent().unwrap()).unwrap();
-            fs::write(source.with_extension("arrow.index"), "index").unwrap();
-            fs::write(&source, "rows").unwrap();
-            ours.link_file(&registry, &location).unwrap();
-            fs::remove_dir_all(source.parent().unwrap()).unwrap();
-            assert_eq!(fs::read_to_string(&target).unwrap(), "rows");
-            assert_eq!(target.with_extension("arrow.index").exists(), is_sort_shuffle);
-        }
+        let location = location("them");
+        let [source, target] = [&theirs, &ours].map(|worker| ShuffleFileId::of(&location).path_in(&worker.work_dir));
+        ours.link_file(&location);
+        assert!(!target.exists(), "nothing was written yet");
+        fs::create_dir_all(source.parent().unwrap()).unwrap();
+        fs::write(&source, "rows").unwrap();
+        ours.link_file(&location);
+        fs::remove_dir_all(source.parent().unwrap()).unwrap();
+        assert_eq!(fs::read_to_string(&target).unwrap(), "rows");
         drop(registration);
         assert_eq!(fs::read_dir(&registry).unwrap().count(), 0);
     }

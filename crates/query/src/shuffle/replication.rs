@@ -12,6 +12,7 @@ use sheaf_errors::DiagnosticCode;
 use tokio::sync::OnceCell;
 
 use crate::shuffle::cleanup;
+use crate::shuffle::file::ShuffleFileId;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
@@ -19,7 +20,7 @@ use sheaf_storage::stores::StoreRegistry;
 #[derive(Debug, Clone)]
 pub(crate) struct ShuffleReplicas {
     stores: StoreRegistry,
-    /// The local directory for downloaded replicas, laid out like a Ballista work directory.
+    /// The local directory for downloaded replicas, laid out like a worker's shuffle directory.
     local_dir: PathBuf,
     inner: Arc<Mutex<ReplicaState>>,
 }
@@ -39,11 +40,6 @@ impl ShuffleReplicas {
         Self { stores, local_dir, inner: Arc::default() }
     }
 
-    /// Returns the local directory for downloaded replicas.
-    pub(crate) fn local_dir(&self) -> &Path {
-        &self.local_dir
-    }
-
     /// Registers the store directory that holds a query's replicas.
     pub(crate) fn register_query(&self, query_id: &str, directory: &str) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -55,23 +51,22 @@ impl ShuffleReplicas {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner).directories.contains_key(query_id)
     }
 
-    /// Uploads a shuffle file from under the stage's local `directory`. Does nothing if the query is not replicated.
-    pub(crate) async fn upload(&self, query_id: &str, stage: usize, directory: &Path, file: &Path) -> Result<(), DataError> {
-        let relative = file.strip_prefix(directory).map_err(|e| DataError::internal("replicate shuffle data", e))?;
-        let Some(location) = self.location(query_id, stage, relative) else { return Ok(()) };
+    /// Uploads a shuffle file. Does nothing if the query is not replicated.
+    pub(crate) async fn upload(&self, id: &ShuffleFileId, file: &Path) -> Result<(), DataError> {
+        let Some(location) = self.location(id) else { return Ok(()) };
         self.stores.put_sealed_file(&location, file).await
     }
 
-    /// Downloads the replica of a shuffle file, at most once. Returns false if the query is not replicated.
-    pub(crate) async fn download(&self, query_id: &str, stage: usize, relative: &Path) -> Result<bool, DataError> {
-        let Some(location) = self.location(query_id, stage, relative) else { return Ok(false) };
-        let file = self.local_dir.join(query_id).join(stage.to_string()).join(relative);
+    /// Downloads the replica of a shuffle file, at most once. Returns its path, or `None` if the query is not replicated.
+    pub(crate) async fn download(&self, id: &ShuffleFileId) -> Result<Option<PathBuf>, DataError> {
+        let Some(location) = self.location(id) else { return Ok(None) };
+        let file = id.path_in(&self.local_dir);
         let download_once = {
             let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(inner.files.entry(file.clone()).or_default())
         };
         download_once.get_or_try_init(|| self.stores.get_sealed_file(&location, &file)).await?;
-        Ok(true)
+        Ok(Some(file))
     }
 
     /// Unregisters a query and removes its downloaded files.
@@ -88,9 +83,9 @@ impl ShuffleReplicas {
     }
 
     /// Returns the store location of a file's replica, or `None` if the query is not replicated.
-    fn location(&self, query_id: &str, stage: usize, relative: &Path) -> Option<String> {
+    fn location(&self, id: &ShuffleFileId) -> Option<String> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let directory = inner.directories.get(query_id)?;
-        Some(format!("{directory}/{query_id}/{stage}/{}", relative.display()))
+        let directory = inner.directories.get(&id.query)?;
+        Some(format!("{directory}/{}", id.name()))
     }
 }

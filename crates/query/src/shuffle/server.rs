@@ -3,28 +3,44 @@
 //! A draining worker rejects new requests for replicated data, so that readers use the object store instead, and waits
 //! for transfers in progress to finish.
 
-use std::pin::Pin;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
 
 use arrow_flight::flight_service_server::FlightService;
-use arrow_flight::{Action, FlightData, Ticket};
-use async_trait::async_trait;
-use ballista_executor::flight_service::BallistaFlightService;
-use futures::Stream;
+use arrow_flight::{
+    Action, ActionType, Criteria, Empty, FlightData, FlightDescriptor, FlightInfo, HandshakeRequest, HandshakeResponse, PollInfo,
+    PutResult, SchemaResult, Ticket,
+};
+use ballista_core::error::BallistaError;
+use ballista_core::serde::protobuf;
+use ballista_core::serde::scheduler::Action as EngineAction;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use prost::Message;
 use tokio::sync::watch;
-use tonic::{Request, Status};
+use tokio::task::JoinError;
+use tonic::{Request, Response, Status, Streaming};
 
-use crate::shuffle::fetch_proxy::{FlightResponseStream, ShuffleFetchHandler, ShuffleFetchRequest};
+use crate::shuffle::file::{BlockChunks, ShuffleFileId, read_block};
+use crate::shuffle::held_results::HeldResults;
 use crate::shuffle::replication::ShuffleReplicas;
 
-/// Serves the shuffle files in this worker's work directory.
-#[derive(Clone)]
+/// The number of bytes that are read from a file at once, unless an extent is larger.
+const READ_BYTES: usize = 1 << 20;
+/// The most bytes in one message.
+const MESSAGE_BYTES: usize = 4 << 20;
+
+/// A stream of Arrow Flight response messages.
+type FlightResponseStream<T> = BoxStream<'static, Result<T, Status>>;
+
+/// Serves the shuffle files in this worker's work directory. It implements only Flight's `DoAction`.
 pub(crate) struct ShuffleServer {
-    service: BallistaFlightService,
-    replicas: ShuffleReplicas,
-    counter: ShuffleReaderCounter,
+    pub(crate) work_dir: PathBuf,
+    pub(crate) results: HeldResults,
+    /// Knows which queries are replicated.
+    pub(crate) replicas: ShuffleReplicas,
+    pub(crate) counter: ShuffleReaderCounter,
 }
 
 /// Counts the active readers of this worker's shuffle data. Cheap to clone.
@@ -63,49 +79,108 @@ impl Drop for ReaderGuard {
 }
 
 impl ShuffleServer {
-    /// Creates a server for the files in `work_dir`. `replicas` knows which queries are replicated.
-    pub(crate) fn new(work_dir: String, replicas: ShuffleReplicas, counter: ShuffleReaderCounter) -> Self {
-        Self { service: BallistaFlightService::new(work_dir), replicas, counter }
-    }
-
     /// Registers a reader, or rejects it if the worker is draining and the data is replicated.
     ///
     /// The reader is counted before the check, so that a concurrent drain always waits for an admitted reader.
-    fn admit(&self, action: &[u8]) -> Result<ReaderGuard, Status> {
+    fn admit(&self, query: &str) -> Result<ReaderGuard, Status> {
         let reader = self.counter.register_reader();
-        let ShuffleFetchRequest { job, .. } = ShuffleFetchRequest::decode_action(action)?;
-        match self.counter.draining.load(Ordering::SeqCst) && self.replicas.is_replicated(&job) {
+        match self.counter.draining.load(Ordering::SeqCst) && self.replicas.is_replicated(query) {
             true => Err(Status::unavailable("this worker is draining; read the shuffle data from its replica")),
             false => Ok(reader),
         }
     }
 }
 
-#[async_trait]
-impl ShuffleFetchHandler for ShuffleServer {
-    async fn get(&self, ticket: Ticket) -> Result<FlightResponseStream<FlightData>, Status> {
-        let reader = self.admit(&ticket.ticket)?;
-        Ok(Box::pin(GuardedStream { rows: self.service.do_get(Request::new(ticket)).await?.into_inner(), _reader: reader }))
+/// Returns the requested file and partition, rejecting a request whose path could escape the work directory.
+fn decode_request(action: &[u8]) -> Result<(ShuffleFileId, usize), Status> {
+    let invalid = |e: String| Status::invalid_argument(format!("invalid shuffle fetch request: {e}"));
+    let action = protobuf::Action::decode(action).map_err(|e| invalid(e.to_string()))?;
+    let action: EngineAction = action.try_into().map_err(|e: BallistaError| invalid(e.to_string()))?;
+    let EngineAction::FetchPartition { job_id, stage_id, partition_id, file_id, .. } = action;
+    let job = job_id.as_str().to_owned();
+    if job.is_empty() || !job.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_') {
+        return Err(invalid("the query ID must consist of letters, digits, `-` and `_`".to_owned()));
+    }
+    let task = file_id.ok_or_else(|| invalid("the file ID is missing".to_owned()))?;
+    Ok((ShuffleFileId { query: job, stage: stage_id, task }, partition_id))
+}
+
+/// Reads the next messages of a block, and returns them with the rest of the block.
+fn read_messages(mut chunks: BlockChunks) -> std::io::Result<Option<(Vec<arrow_flight::Result>, BlockChunks)>> {
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    while bytes < READ_BYTES {
+        let Some(chunk) = chunks.next().transpose()? else { break };
+        bytes += chunk.len();
+        messages.extend(chunk.chunks(MESSAGE_BYTES).map(|part| arrow_flight::Result { body: chunk.slice_ref(part) }));
+    }
+    Ok((bytes > 0).then_some((messages, chunks)))
+}
+
+fn stream_block(chunks: BlockChunks, reader: ReaderGuard) -> FlightResponseStream<arrow_flight::Result> {
+    let groups = stream::try_unfold(chunks, move |chunks| {
+        let _reader_guard = &reader;
+        tokio::task::spawn_blocking(move || read_messages(chunks)).map(to_status)
+    });
+    groups.map_ok(|messages| stream::iter(messages).map(Ok::<_, Status>)).try_flatten().boxed()
+}
+
+fn to_status<T>(read: Result<std::io::Result<T>, JoinError>) -> Result<T, Status> {
+    let result = read.unwrap_or_else(|error| Err(error.into()));
+    result.map_err(|error| Status::internal(format!("failed to read a shuffle file: {error}")))
+}
+
+#[tonic::async_trait]
+impl FlightService for ShuffleServer {
+    type DoGetStream = FlightResponseStream<FlightData>;
+    type DoActionStream = FlightResponseStream<arrow_flight::Result>;
+
+    type HandshakeStream = FlightResponseStream<HandshakeResponse>;
+    type ListFlightsStream = FlightResponseStream<FlightInfo>;
+    type DoPutStream = FlightResponseStream<PutResult>;
+    type ListActionsStream = FlightResponseStream<ActionType>;
+    type DoExchangeStream = FlightResponseStream<FlightData>;
+
+    async fn handshake(&self, _: Request<Streaming<HandshakeRequest>>) -> Result<Response<Self::HandshakeStream>, Status> {
+        Err(unimplemented_method())
+    }
+    async fn list_flights(&self, _: Request<Criteria>) -> Result<Response<Self::ListFlightsStream>, Status> {
+        Err(unimplemented_method())
+    }
+    async fn get_flight_info(&self, _: Request<FlightDescriptor>) -> Result<Response<FlightInfo>, Status> {
+        Err(unimplemented_method())
+    }
+    async fn poll_flight_info(&self, _: Request<FlightDescriptor>) -> Result<Response<PollInfo>, Status> {
+        Err(unimplemented_method())
+    }
+    async fn get_schema(&self, _: Request<FlightDescriptor>) -> Result<Response<SchemaResult>, Status> {
+        Err(unimplemented_method())
+    }
+    async fn do_put(&self, _: Request<Streaming<FlightData>>) -> Result<Response<Self::DoPutStream>, Status> {
+        Err(unimplemented_method())
+    }
+    async fn list_actions(&self, _: Request<Empty>) -> Result<Response<Self::ListActionsStream>, Status> {
+        Err(unimplemented_method())
+    }
+    async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> Result<Response<Self::DoExchangeStream>, Status> {
+        Err(unimplemented_method())
+    }
+    async fn do_get(&self, _: Request<Ticket>) -> Result<Response<Self::DoGetStream>, Status> {
+        Err(unimplemented_method())
     }
 
-    async fn action(&self, action: Action) -> Result<FlightResponseStream<arrow_flight::Result>, Status> {
-        let reader = self.admit(&action.body)?;
-        Ok(Box::pin(GuardedStream { rows: self.service.do_action(Request::new(action)).await?.into_inner(), _reader: reader }))
+    async fn do_action(&self, request: Request<Action>) -> Result<Response<Self::DoActionStream>, Status> {
+        let (file, partition) = decode_request(&request.get_ref().body)?;
+        let reader = self.admit(&file.query)?;
+        let path = file.path_in(&self.work_dir);
+        let held_extents = self.results.get(&file, partition);
+        let opening = tokio::task::spawn_blocking(move || Ok(stream_block(read_block(&path, partition, held_extents)?, reader)));
+        to_status(opening.await).map(Response::new)
     }
 }
 
-/// A response stream that counts as an active reader until it is dropped.
-struct GuardedStream<S> {
-    rows: S,
-    _reader: ReaderGuard,
-}
-
-impl<S: Stream + Unpin> Stream for GuardedStream<S> {
-    type Item = S::Item;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        Pin::new(&mut self.rows).poll_next(context)
-    }
+fn unimplemented_method() -> Status {
+    Status::unimplemented("this Arrow Flight service only serves shuffle data")
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! Cooperative cancellation and yielding for running plans.
 //!
-//! Ballista's shuffle writers run a plan in Tokio tasks that cannot be aborted from outside, and an expanding join can
-//! compute for a long time without polling its input. Wrapper operators therefore check a cancellation token and yield
-//! to the runtime periodically. They are inserted when a task starts and are never serialized.
+//! A Tokio task can be aborted only when it yields, and an expanding join can compute for a long time without polling
+//! its input. Wrapper operators therefore check a cancellation token and yield to the runtime periodically. They are
+//! inserted when a task starts and are never serialized.
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
-use datafusion::physical_plan::{
-    ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
-};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
 
@@ -40,19 +38,11 @@ const STACK_RESERVE: usize = 1 << 20;
 /// The size of an additional stack segment, in bytes.
 const STACK_SEGMENT: usize = 8 << 20;
 
-/// The input of a shuffle writer, once it has started. Ballista rebuilds the operators of the plan that it is given, so
-/// only these have metrics.
-pub(crate) type ExecutedPlan = Arc<OnceLock<Arc<dyn ExecutionPlan>>>;
-
-/// Makes a shuffle writer's plan cancellable by wrapping its leaves, its joins and the writer's direct inputs.
-pub(crate) fn make_cancellable(
-    writer: Arc<dyn ExecutionPlan>,
-    token: &CancellationToken,
-    executed: &ExecutedPlan,
-) -> Result<Arc<dyn ExecutionPlan>> {
-    let wrap_input = |input| Arc::new(CancellableExec { input, token: token.clone(), executed: None }) as Arc<dyn ExecutionPlan>;
+/// Makes a plan cancellable by wrapping its leaves, its joins and its root.
+pub(crate) fn make_cancellable(plan: Arc<dyn ExecutionPlan>, token: &CancellationToken) -> Result<Arc<dyn ExecutionPlan>> {
+    let wrap_input = |input| Arc::new(CancellableExec { input, token: token.clone() }) as Arc<dyn ExecutionPlan>;
     let mut operator_count = 0_usize;
-    let mut wrap = |node: Arc<dyn ExecutionPlan>| {
+    let wrap = |node: Arc<dyn ExecutionPlan>| {
         // This operator reads the configuration of its scan, so the wrapper of the scan moves above it.
         if let Some(positions) = node.downcast_ref::<RowPositionExec>()
             && let Some(wrapper) = positions.children()[0].downcast_ref::<CancellableExec>()
@@ -72,12 +62,7 @@ pub(crate) fn make_cancellable(
             false => Transformed::no(node),
         })
     };
-    let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
-    for child in writer.children() {
-        let input = Arc::clone(child).transform_up(&mut wrap)?.data;
-        inputs.push(Arc::new(CancellableExec { input, token: token.clone(), executed: Some(Arc::clone(executed)) }));
-    }
-    writer.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
+    Ok(wrap_input(plan.transform_up(wrap)?.data))
 }
 
 /// Passes its input through, checking for cancellation and yielding between batches.
@@ -85,13 +70,11 @@ pub(crate) fn make_cancellable(
 struct CancellableExec {
     input: Arc<dyn ExecutionPlan>,
     token: CancellationToken,
-    /// Present in the outermost wrapper.
-    executed: Option<ExecutedPlan>,
 }
 
 impl CancellableExec {
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        Ok(Self { input, token: self.token.clone(), executed: self.executed.clone() })
+        Ok(Self { input, token: self.token.clone() })
     }
 }
 
@@ -113,9 +96,6 @@ impl ExecutionPlan for CancellableExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        if let Some(executed) = &self.executed {
-            executed.get_or_init(|| Arc::clone(&self.input));
-        }
         let input = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || self.input.execute(partition, context))?;
         Ok(Box::pin(CancellableStream { input, token: self.token.clone(), last_yield: Instant::now() }))
     }
