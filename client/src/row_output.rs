@@ -3,6 +3,7 @@
 //! Values are written in full. Only the terminal table truncates them.
 
 mod formulas;
+mod parallel_parquet;
 mod sink;
 mod writer;
 

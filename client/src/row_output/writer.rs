@@ -14,11 +14,9 @@ use arrow::error::ArrowError;
 use arrow::ipc::writer::StreamWriter;
 use arrow::json::WriterBuilder;
 use arrow::json::writer::{LineDelimited, Writer as JsonWriter};
-use parquet::arrow::ArrowWriter;
-use parquet::basic::{Compression, ZstdLevel};
-use parquet::file::properties::WriterProperties;
 use sheaf_dataset::inspect::with_string_keys;
 
+use super::parallel_parquet::ParallelParquetWriter;
 use super::{cast_columns, convert_to_utc, write_error};
 use crate::cli::RowFormat;
 use crate::error::CommandError;
@@ -30,7 +28,7 @@ pub enum RowWriter<W: Write + Send> {
     /// CSV with a header.
     Csv(Box<csv::Writer<W>>),
     /// A Parquet file.
-    Parquet(Box<ArrowWriter<W>>),
+    Parquet(Box<ParallelParquetWriter<W>>),
     /// An Arrow IPC stream.
     Arrow(Box<StreamWriter<W>>),
 }
@@ -50,8 +48,7 @@ impl<W: Write + Send> RowWriter<W> {
                 Ok(Self::Csv(Box::new(writer)))
             }
             RowFormat::Parquet => {
-                let properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default())).build();
-                let writer = ArrowWriter::try_new(sink, SchemaRef::clone(schema), Some(properties));
+                let writer = ParallelParquetWriter::new(sink, SchemaRef::clone(schema));
                 Ok(Self::Parquet(Box::new(writer.map_err(write_error)?)))
             }
             RowFormat::Arrow => Ok(Self::Arrow(Box::new(StreamWriter::try_new(sink, schema).map_err(write_error)?))),
@@ -73,7 +70,7 @@ impl<W: Write + Send> RowWriter<W> {
         match self {
             Self::Json(mut writer) => writer.finish().map(|()| writer.into_inner()).map_err(write_error),
             Self::Csv(writer) => Ok(writer.into_inner()),
-            Self::Parquet(writer) => writer.into_inner().map_err(write_error),
+            Self::Parquet(writer) => writer.finish().map_err(write_error),
             // `into_inner` writes the end-of-stream marker.
             Self::Arrow(writer) => writer.into_inner().map_err(write_error),
         }
