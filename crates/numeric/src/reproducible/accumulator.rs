@@ -132,6 +132,39 @@ impl ExactAccumulator<4> {
         let product = u128::from(x.significand) * u128::from(y.significand);
         self.add_term(product, x.exponent + y.exponent, x.negative ^ y.negative ^ negate)
     }
+
+    /// Returns (n · Σx² − (Σx)²) / divisor in fixed-width arithmetic, where `self` is Σx² and `sum` is Σx over the same
+    /// `n` terms. Returns `None` if that needs arbitrary precision.
+    pub(super) fn narrow_variance(&self, sum: &ExactAccumulator<2>, n: u64, divisor: u64) -> Option<TruncatedFloat> {
+        let Representation::Narrow { exponent, limbs: squares } = &self.0 else { return None };
+        let Representation::Narrow { exponent: sum_exponent, limbs: sum } = &sum.0 else { return None };
+        let mut numerator = [0; 5];
+        add_multiple(&mut numerator, squares, n);
+
+        let magnitude = limbs_to_i128(sum).unsigned_abs();
+        if magnitude != 0 {
+            let zeros = magnitude.trailing_zeros();
+            let shift = 2 * (sum_exponent + zeros as i32) - exponent;
+            if shift < 0 {
+                return None;
+            }
+            let odd = [(magnitude >> zeros) as u64, (magnitude >> zeros >> 64) as u64];
+            let mut square = [0; 4];
+            add_multiple(&mut square, &odd, odd[0]);
+            add_multiple(&mut square[1..], &odd, odd[1]);
+            // (Σx)² ≤ n · Σx², so the shifted square fits, and the difference is not negative.
+            let mut borrow = false;
+            for (limb, term) in numerator.iter_mut().zip(shift_limbs::<5>(&square, shift, 0)) {
+                (*limb, borrow) = limb.borrowing_sub(term, borrow);
+            }
+        }
+
+        // Keep the leading 128 bits. The last of them is far below the rounding position, and serves as a sticky bit.
+        let (low, high) = bit_span(&numerator).unwrap_or_default();
+        let dropped_bits = high - 128;
+        let leading = limbs_to_i128(&shift_limbs::<2>(&numerator, -dropped_bits, 0)) as u128 | u128::from(low < dropped_bits);
+        Some(TruncatedFloat::quotient(/* negative */ false, leading, exponent + dropped_bits, divisor))
+    }
 }
 
 impl<const N: usize> ExactAccumulator<N> {
@@ -151,6 +184,13 @@ impl<const N: usize> ExactAccumulator<N> {
             // A negative difference wraps to a large shift, which fails the check below.
             let shift = (exponent - *window_exponent) as u32;
             if shift <= Self::MAX_SHIFT && add_shifted(limbs, magnitude, shift, negative) {
+                return 0;
+            }
+            if magnitude == 0 {
+                return 0;
+            }
+            if *window_exponent == UNSET_EXPONENT && add_shifted(limbs, magnitude, Self::MAX_SHIFT / 2, negative) {
+                *window_exponent = exponent - (Self::MAX_SHIFT / 2) as i32;
                 return 0;
             }
         }
@@ -323,6 +363,17 @@ fn add_shifted<const N: usize>(limbs: &mut [u64; N], magnitude: u128, shift: u32
         *limbs = sum;
     }
     fits
+}
+
+/// Adds `limbs` times `factor` to `sum`, whose limbs above those of `limbs` must be zero.
+#[inline(always)]
+fn add_multiple(sum: &mut [u64], limbs: &[u64], factor: u64) {
+    let mut carry = 0;
+    for (total, limb) in sum.iter_mut().zip(limbs) {
+        let wide = u128::from(*limb) * u128::from(factor) + u128::from(*total) + u128::from(carry);
+        (*total, carry) = (wide as u64, (wide >> 64) as u64);
+    }
+    sum[limbs.len()] = carry;
 }
 
 /// Combines two limbs into an `i128`.

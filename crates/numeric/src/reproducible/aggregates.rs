@@ -318,6 +318,12 @@ impl SumState {
 }
 
 impl VarianceState {
+    /// Returns the count and the sum, without the squares.
+    #[inline]
+    pub fn to_sum_state(&self) -> SumState {
+        SumState { n: self.n, x: self.x.clone() }
+    }
+
     /// Returns the sample variance if `sample` is set, and the population variance otherwise. Returns `None` if there
     /// are too few rows.
     pub fn variance(&self, sample: bool) -> Option<f64> {
@@ -338,6 +344,13 @@ impl VarianceState {
 
     /// Returns the variance before rounding. The outer `None` means too few rows, and the inner one a non-finite term.
     fn unrounded_variance(&self, sample: bool) -> Option<Option<TruncatedFloat>> {
+        let narrow = match self.n.checked_mul(self.n.saturating_sub(u64::from(sample))) {
+            Some(0) => return None,
+            divisor => divisor.and_then(|divisor| self.xx.narrow_variance(&self.x, self.n, divisor)),
+        };
+        if narrow.is_some() {
+            return Some(narrow);
+        }
         let divisor = variance_divisor(self.n, sample)?;
         Some(self.scaled_squared_deviations().map(|c| c.divided_by(&divisor)))
     }
