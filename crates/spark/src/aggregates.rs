@@ -25,8 +25,10 @@ use crate::sort_keys::check_comparable;
 use crate::types::list_of;
 use AggregateKind as Kind;
 use accumulator::GroupStates;
+pub use accumulator::SingleGroup;
 pub use call::{AggregateCall, ItemSelection};
 pub use rewrite::{inline_aggregate_order, inline_window_options};
+pub use state::read_item;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AggregateKind {

@@ -119,7 +119,7 @@ impl GroupsAccumulator for GroupStates {
 
 /// The accumulator of a window frame, or of an aggregation without GROUP BY.
 #[derive(Debug)]
-pub(super) struct SingleGroup {
+pub struct SingleGroup {
     call: AggregateCall,
     state: GroupState,
     retracts: bool,
@@ -135,6 +135,32 @@ impl SingleGroup {
             self.last_result = None;
         }
         Ok(())
+    }
+
+    /// Returns whether the state is a multiset of items. Its serialized form can be split between any two of them.
+    pub fn keeps_all_items(&self) -> bool {
+        matches!(self.state, GroupState::Multiset { .. })
+    }
+
+    /// Returns whether the result grows with the number of items.
+    pub fn returns_all_items(&self) -> bool {
+        self.call.returns_all_items()
+    }
+
+    /// Evaluates a multiset that does not fit in memory, unless the function [returns all items](Self::returns_all_items).
+    /// Each call of `items` starts a pass over the items and their weights, in ascending order. Items may repeat.
+    pub fn evaluate_sorted<I: Iterator<Item = (Vec<u8>, i64)>>(mut self, items: impl Fn() -> I) -> Result<ArrayRef> {
+        let distinct = std::mem::take(&mut self.call.distinct);
+        let counts = || {
+            let mut items = items().peekable();
+            std::iter::from_fn(move || {
+                let (item, weight) = items.next()?;
+                let repeats = std::iter::from_fn(|| items.next_if(|next| next.0 == item).map(|next| next.1));
+                let count: u128 = repeats.chain([weight]).map(|weight| u128::from(weight.unsigned_abs())).sum();
+                Some((item, if distinct { 1 } else { count }))
+            })
+        };
+        self.call.evaluate(&[self.call.condense(counts)?])
     }
 }
 

@@ -7,7 +7,7 @@ use arrow::array::{Array, ArrayRef, AsArray, Float64Array, RecordBatch};
 use arrow::compute::{CastOptions, SortOptions, cast_with_options};
 use arrow::datatypes::{DataType, Float64Type, Int64Type, Schema};
 use arrow::row::{RowConverter, SortField};
-use datafusion::common::{Result, exec_err, plan_err};
+use datafusion::common::{Result, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::logical_expr::function::AccumulatorArgs;
 
@@ -122,6 +122,10 @@ impl AggregateCall {
         Ok(Some((Self::new(entry, args)?, selection)))
     }
 
+    pub(super) fn returns_all_items(&self) -> bool {
+        matches!(self.kind, Kind::List | Kind::Set | Kind::Concatenation)
+    }
+
     fn has_frequency(&self) -> bool {
         self.kind == Kind::ContinuousPercentile && self.argument_types.get(2).is_some_and(DataType::is_numeric)
     }
@@ -168,7 +172,7 @@ impl AggregateCall {
         if matches!(self.kind, Kind::CountIf | Kind::DistinctEstimate | Kind::Skewness | Kind::Kurtosis) {
             return build_array(states.iter().map(|state| self.summarize(state)).collect::<Result<_>>()?, &self.result_type);
         }
-        if matches!(self.kind, Kind::List | Kind::Set | Kind::Concatenation) {
+        if self.returns_all_items() {
             return self.collect(states);
         }
         // Choose some items of each group, and decode them all at once.
@@ -250,6 +254,35 @@ impl AggregateCall {
             [Some(rank.floor()), Some(rank.ceil())]
         });
         ranks.flatten().map(move |rank| (rank as u128).min(total - 1))
+    }
+
+    /// Returns a small state with the same result as the distinct items and counts that `counts` yields in ascending order.
+    pub(super) fn condense<I: Iterator<Item = (Vec<u8>, u128)>>(&self, counts: impl Fn() -> I) -> Result<GroupState> {
+        let mut state = self.empty_state.clone();
+        let mut keep = |(item, count): (Vec<u8>, u128)| {
+            state.add(&item, i64::try_from(count).map_err(|_| exec_datafusion_err!("the frequencies exceed 2^63"))?)
+        };
+        match self.kind {
+            Kind::Mode => counts().min_by_key(|(_, count)| Reverse(*count)).into_iter().try_for_each(keep)?,
+            Kind::ContinuousPercentile | Kind::DiscretePercentile => {
+                let total: u128 = counts().map(|(_, count)| count).sum();
+                let mut positions: Vec<u128> = self.percentile_ranks(total).chain(total.checked_sub(1)).collect();
+                positions.sort_unstable();
+                // A needed item takes over the counts of the items that were skipped before it, so it keeps its position.
+                let mut seen = 0;
+                let mut kept = 0;
+                for (item, count) in counts() {
+                    seen += count;
+                    if positions.first().is_some_and(|position| *position < seen) {
+                        positions.retain(|position| *position >= seen);
+                        keep((item, seen - kept))?;
+                        kept = seen;
+                    }
+                }
+            }
+            _ => counts().try_for_each(keep)?,
+        }
+        Ok(state)
     }
 
     fn collect(&self, states: &[GroupState]) -> Result<ArrayRef> {

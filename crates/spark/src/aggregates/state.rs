@@ -122,7 +122,8 @@ fn read_word(bytes: &mut &[u8]) -> Result<u64> {
     Ok(u64::from_le_bytes(*word))
 }
 
-fn read_item<'a>(bytes: &mut &'a [u8]) -> Result<WeightedItem<'a>> {
+/// Removes the first item from a serialized state, and returns it with its weight.
+pub fn read_item<'a>(bytes: &mut &'a [u8]) -> Result<(&'a [u8], i64)> {
     let (weight, length) = (read_word(bytes)? as i64, read_word(bytes)? as usize);
     Ok((bytes.split_off(..length).ok_or_else(|| internal_datafusion_err!("an aggregate's state is truncated"))?, weight))
 }
