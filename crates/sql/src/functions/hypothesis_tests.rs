@@ -1,9 +1,10 @@
 //! Statistical hypothesis tests as SQL aggregates: correlation, chi-squared, ANOVA and Kolmogorov-Smirnov.
 //!
 //! Each test has a function for its statistic and one, ending in `_p`, for its p-value. All rows of a group are
-//! buffered and put into a canonical order, so the result does not depend on row order.
+//! sorted, so the result does not depend on row order.
 
-use std::collections::BTreeMap;
+mod statistics;
+
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StructArray};
@@ -13,8 +14,11 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, ReversedUDAF, Signature, Volatility};
 use sheaf_formats::batches::cast_strict;
-use sheaf_numeric::association::{self, HypothesisTestResult};
+use sheaf_numeric::association::HypothesisTestResult;
 use sheaf_numeric::distributions::normal_cdf;
+
+use super::min_max_total_order::to_sort_key;
+use crate::record_sort::RecordSorter;
 
 /// The statistic that a test computes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -33,7 +37,7 @@ enum TestStatistic {
 
 /// An aggregate that returns a test statistic or its p-value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct HypothesisTest {
+pub(crate) struct HypothesisTest {
     name: &'static str,
     statistic: TestStatistic,
     returns_p_value: bool,
@@ -105,6 +109,22 @@ impl HypothesisTest {
         Fields::from(vec![Field::new("a", first, true), Field::new("b", second, true)])
     }
 
+    /// Combines the arguments into structs, which are the elements of the partial state.
+    pub(crate) fn pack_arguments(self, arguments: &[ArrayRef]) -> Result<ArrayRef> {
+        let [first, second] = self.argument_types();
+        let columns = vec![cast_strict(&arguments[0], &first)?, cast_strict(&arguments[self.arity().0 - 1], &second)?];
+        Ok(Arc::new(StructArray::try_new(self.fields(), columns, None)?))
+    }
+
+    /// Runs the test on batches of packed arguments. Returns `None` if the statistic is undefined, as for an empty group.
+    pub(crate) fn evaluate(self, sorter: &RecordSorter, batches: impl Iterator<Item = ArrayRef>) -> Result<Option<f64>> {
+        let mut batches = batches.filter(|batch| !batch.is_empty()).peekable();
+        let tested =
+            if batches.peek().is_none() { statistics::UNDEFINED } else { run_test(self.statistic, sorter, &mut batches)? };
+        let value = if self.returns_p_value { tested.p_value } else { tested.statistic };
+        Ok((!value.is_nan()).then_some(value))
+    }
+
     fn state_type(self) -> DataType {
         DataType::List(Arc::new(Field::new_list_field(DataType::Struct(self.fields()), true)))
     }
@@ -160,92 +180,75 @@ impl AggregateUDFImpl for HypothesisTest {
 struct HypothesisTestAccumulator {
     test: HypothesisTest,
     /// The buffered batches, each a struct array of both columns.
-    rows: Vec<StructArray>,
+    rows: Vec<ArrayRef>,
 }
 
-impl HypothesisTestAccumulator {
-    fn add(&mut self, columns: &[ArrayRef]) -> Result<()> {
-        let [first, second] = self.test.argument_types();
-        let columns = vec![cast_strict(&columns[0], &first)?, cast_strict(&columns[1], &second)?];
-        self.rows.push(StructArray::try_new(self.test.fields(), columns, None)?);
-        Ok(())
-    }
+/// Returns the rows that `read` accepts among those in which neither column is null.
+fn read_rows<T>(batches: impl Iterator<Item = ArrayRef>, read: fn(&[ArrayRef], usize) -> Option<T>) -> impl Iterator<Item = T> {
+    batches.flat_map(move |batch| {
+        (0..batch.len()).filter_map(move |row| {
+            let columns = batch.as_struct().columns();
+            if columns.iter().all(|column| column.is_valid(row)) { read(columns, row) } else { None }
+        })
+    })
+}
 
-    /// Returns the rows in which neither column is null, read with `a` and `b`.
-    fn pairs<A: Ord, B>(&self, a: impl Fn(&ArrayRef, usize) -> A, b: impl Fn(&ArrayRef, usize) -> B) -> Vec<(A, B)> {
-        let mut out = Vec::new();
-        for rows in &self.rows {
-            let (first, second) = (rows.column(0), rows.column(1));
-            let complete_rows = (0..rows.len()).filter(|row| first.is_valid(*row) && second.is_valid(*row));
-            out.extend(complete_rows.map(|row| (a(first, row), b(second, row))));
-        }
-        out
-    }
+fn read_text(column: &ArrayRef, row: usize) -> Vec<u8> {
+    column.as_string::<i32>().value(row).into()
+}
 
-    fn run_test(&self) -> HypothesisTestResult {
-        let text = |column: &ArrayRef, row: usize| column.as_string::<i32>().value(row).to_owned();
-        let number = |column: &ArrayRef, row: usize| column.as_primitive::<Float64Type>().value(row);
-        let numbers = || {
-            // `pairs` requires `Ord`, which `f64` lacks, so the first column is passed as bits.
-            let pairs = self.pairs(|column, row| number(column, row).to_bits(), number);
-            let mut pairs: Vec<(f64, f64)> = pairs.into_iter().map(|(x, y)| (f64::from_bits(x), y)).collect();
-            pairs.retain(|(x, y)| x.is_finite() && y.is_finite());
-            pairs.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)));
-            pairs
-        };
-        let groups = || {
-            let mut groups: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-            for (group, x) in self.pairs(text, number).into_iter().filter(|(_, x)| x.is_finite()) {
-                groups.entry(group).or_default().push(x);
-            }
-            groups.values_mut().for_each(|values| values.sort_by(f64::total_cmp));
-            groups
-        };
-        match self.test.statistic {
-            TestStatistic::Pearson => association::pearson(&numbers()),
-            TestStatistic::Spearman => association::spearman(&numbers()),
-            TestStatistic::Kendall => association::kendall(&numbers()),
-            TestStatistic::ChiSquared => association::contingency_table(&self.pairs(text, text)).test(),
-            TestStatistic::MutualInformation => association::mutual_information(&self.pairs(text, text)),
-            TestStatistic::Anova => association::anova(&groups()),
-            TestStatistic::KolmogorovSmirnov => association::kolmogorov_smirnov(&groups()),
-            TestStatistic::ChiSquaredFit => association::chi_squared_fit(&numbers()),
-            TestStatistic::KsNormal => {
-                association::kolmogorov_smirnov_fit(numbers().iter().map(|(z, _)| normal_cdf(*z)).collect())
-            }
-            TestStatistic::KsUniform => {
-                association::kolmogorov_smirnov_fit(numbers().iter().map(|(u, _)| u.clamp(0.0, 1.0)).collect())
-            }
+fn read_finite(column: &ArrayRef, row: usize) -> Option<f64> {
+    let value = column.as_primitive::<Float64Type>().value(row);
+    value.is_finite().then_some(value)
+}
+
+fn run_test(
+    statistic: TestStatistic,
+    sorter: &RecordSorter,
+    batches: &mut dyn Iterator<Item = ArrayRef>,
+) -> Result<HypothesisTestResult> {
+    let number = |columns: &[ArrayRef], row: usize| read_finite(&columns[0], row);
+    let numbers = |columns: &[ArrayRef], row: usize| {
+        Some((to_sort_key(read_finite(&columns[0], row)?), to_sort_key(read_finite(&columns[1], row)?)))
+    };
+    let labeled =
+        |columns: &[ArrayRef], row: usize| Some((read_text(&columns[0], row), to_sort_key(read_finite(&columns[1], row)?)));
+    let texts = |columns: &[ArrayRef], row: usize| Some((read_text(&columns[0], row), read_text(&columns[1], row)));
+    Ok(match statistic {
+        TestStatistic::Pearson => {
+            statistics::pearson(sorter.sort(read_rows(batches, numbers))?.iter().map(statistics::decode_pair))
         }
-    }
+        TestStatistic::Spearman => statistics::spearman(sorter, &sorter.sort(read_rows(batches, numbers))?)?,
+        TestStatistic::Kendall => statistics::kendall(sorter, &sorter.sort(read_rows(batches, numbers))?)?,
+        TestStatistic::ChiSquared => statistics::chi_squared(sorter, &sorter.sort(read_rows(batches, texts))?)?,
+        TestStatistic::MutualInformation => statistics::mutual_information(sorter, &sorter.sort(read_rows(batches, texts))?)?,
+        TestStatistic::Anova => statistics::anova(&sorter.sort(read_rows(batches, labeled))?),
+        TestStatistic::KolmogorovSmirnov => statistics::kolmogorov_smirnov(sorter, &sorter.sort(read_rows(batches, labeled))?)?,
+        TestStatistic::ChiSquaredFit => statistics::chi_squared_fit(&sorter.sort(read_rows(batches, numbers))?),
+        TestStatistic::KsNormal | TestStatistic::KsUniform => {
+            let cdf = |x: f64| if statistic == TestStatistic::KsNormal { normal_cdf(x) } else { x.clamp(0.0, 1.0) };
+            statistics::kolmogorov_smirnov_fit(&sorter.sort(read_rows(batches, number).map(cdf).map(to_sort_key))?)
+        }
+    })
 }
 
 impl Accumulator for HypothesisTestAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        match values {
-            [only] => self.add(&[Arc::clone(only), Arc::clone(only)]),
-            [_, _] => self.add(values),
-            _ => exec_err!("{} takes {}", self.test.name, self.test.arity().1),
-        }
-    }
-
-    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        for rows in states[0].as_list::<i32>().iter().flatten() {
-            self.rows.push(rows.as_struct().clone());
-        }
+        self.rows.push(self.test.pack_arguments(values)?);
         Ok(())
     }
 
-    /// Returns null if the statistic is undefined, for example for an empty group.
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.rows.extend(states[0].as_list::<i32>().iter().flatten());
+        Ok(())
+    }
+
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let rows: usize = self.rows.iter().map(Array::len).sum();
-        let tested = if rows == 0 { HypothesisTestResult { statistic: f64::NAN, p_value: f64::NAN } } else { self.run_test() };
-        let value = if self.test.returns_p_value { tested.p_value } else { tested.statistic };
-        Ok(ScalarValue::Float64((!value.is_nan()).then_some(value)))
+        RecordSorter::run(None, |sorter| self.test.evaluate(sorter, self.rows.iter().cloned())).map(ScalarValue::Float64)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let parts: Vec<&dyn Array> = self.rows.iter().map(|rows| rows as &dyn Array).collect();
+        let parts: Vec<&dyn Array> = self.rows.iter().map(|rows| rows.as_ref()).collect();
         let all: ArrayRef = match parts.is_empty() {
             true => Arc::new(StructArray::new_null(self.test.fields(), 0)),
             false => arrow::compute::concat(&parts)?,
