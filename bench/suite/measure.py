@@ -109,20 +109,26 @@ def measure_workload(builds: list[Build], job: jobs.Job, selected: list[str], ro
     return outcomes
 
 
-def measure_all(arguments: argparse.Namespace) -> Results:
+def open_results(arguments: argparse.Namespace) -> Results:
+    """Restricts the cores, and returns the results to add to."""
     # Child processes inherit the affinity, so a larger machine also measures two cores.
     os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
     path, hardware = arguments.results, describe_hardware()
     results = load(path) if path and path.exists() else Results(hardware, arguments.scale)
     if (results.hardware, results.scale) != (hardware, arguments.scale):
         sys.exit(f"{path} was measured at scale {results.scale} on {results.hardware}; use another results file")
+    return results
+
+
+def measure_all(arguments: argparse.Namespace) -> Results:
+    results = open_results(arguments)
     for name in arguments.workloads or WORKLOADS:
         job = jobs.prepare(name, arguments.data.resolve(), arguments.scale)
         if arguments.rounds > 0:
             outcomes = measure_workload(list_builds(arguments), job, arguments.systems, arguments.rounds)
             results.workloads.setdefault(name, {}).update(outcomes)
-            if path:
-                results.save(path)
+            if arguments.results:
+                results.save(arguments.results)
     return results
 
 

@@ -17,11 +17,12 @@ class Round:
     wall_s: float
     pss_mib: float
     metric: float
-    # A count is None where it is not known. Only Sheaf's jobs report the last two.
+    # A count is None where it is not known. Only Sheaf's training jobs report bytes sent and rounds.
     page_faults: int | None = None
     bytes_written: int | None = None
     bytes_sent: int | None = None
     coordinator_rounds: int | None = None
+    files: int | None = None
 
 
 def sum_job_counts(job_results: list[Any]) -> dict[str, int]:

@@ -101,13 +101,17 @@ def measure_peer(peer: str, job: Job, output: Path) -> Round:
     return replace(serial, wall_s=parallel.wall_s, pss_mib=min(serial.pss_mib, parallel.pss_mib), metric=metric)
 
 
-def measure(system: Build | str, job: Job) -> Round:
-    """Runs a build of Sheaf, or the peer of that name."""
-    # Warm the page cache, so that the first system does not pay for the disk.
-    for path in job.list_input_files():
+def warm_page_cache(paths: list[Path]) -> None:
+    """Reads files, so that the first system does not pay for the disk."""
+    for path in paths:
         with path.open("rb") as file:
             while file.read(1 << 20):
                 pass
+
+
+def measure(system: Build | str, job: Job) -> Round:
+    """Runs a build of Sheaf, or the peer of that name."""
+    warm_page_cache(job.list_input_files())
     with tempfile.TemporaryDirectory(dir=job.file.parent) as scratch:
         if isinstance(system, Build):
             return measure_sheaf(system, job, Path(scratch) / "store")

@@ -1,6 +1,6 @@
 """All 99 TPC-DS queries agree with DuckDB, on workers with much and with little memory per thread.
 
-`SHEAF_TPCDS_SCALE` sets the scale factor. The default is small enough for a debug build; `bench/tpcds` makes the same
+`SHEAF_TPCDS_SCALE` sets the scale factor. The default is small enough for a debug build; `bench/suite` makes the same
 comparison at scale 1.
 """
 

@@ -1,4 +1,4 @@
-"""TPC-DS data and queries, and the comparison of results with DuckDB. The tests and `bench/tpcds` share it.
+"""TPC-DS data and queries, and the comparison of results with DuckDB. The tests and `bench/suite` share it.
 
 The queries belong to the TPC, so they are not in this repository. They come from DuckDB's `tpcds` extension, whose
 signature DuckDB verifies. It needs an older DuckDB than the tests use, so the tools get a directory of their own.

@@ -49,7 +49,7 @@ impl StockDataFusion {
     }
 
     /// Runs a statement and returns at least one record batch.
-    pub fn collect_batches(&self, sql: &str) -> Result<Vec<RecordBatch>, String> {
+    fn collect_batches(&self, sql: &str) -> Result<Vec<RecordBatch>, String> {
         let query = async {
             let frame = self.session.sql(sql).await?;
             let schema = frame.schema().as_arrow().clone();

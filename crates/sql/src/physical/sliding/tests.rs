@@ -251,7 +251,7 @@ async fn history_matches_datafusion_with_and_without_sort_fallback() {
     let lag = vec![EventFeature::Lag { column: "n".to_owned(), by: LookbackWindow::parse("1d").unwrap() }];
     let extremes = [("min", "n"), ("min", "t"), ("min", "x"), ("max", "n"), ("max", "t"), ("max", "x")];
     for (keys, features, by) in [
-        // The features that `bench/history` uses.
+        // Typical point-in-time features.
         (vec!["k"], list_aggregates(&[("count", ""), ("sum", "x"), ("max", "x")], &["7d", "30d", "90d"]), vec![0, 1]),
         (
             vec!["s"],

@@ -1,0 +1,1 @@
+"""The preprocessing workloads, their tables, and the engines that Sheaf is compared with."""
