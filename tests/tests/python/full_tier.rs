@@ -60,6 +60,12 @@ fn generated_joins_of_mixed_strategies_match_duckdb() {
 
 #[test]
 #[ignore = "full tier"]
+fn every_aggregate_and_window_function_keeps_the_memory_limit() {
+    passes("test_function_memory_full");
+}
+
+#[test]
+#[ignore = "full tier"]
 fn tpcds_matches_duckdb() {
     passes("test_tpcds_full");
 }
