@@ -31,6 +31,7 @@ def opened(folder: str) -> duckdb.DuckDBPyConnection:
     database = duckdb.connect()
     for name, value in SETTINGS.items():
         database.execute(f"SET {name} = {value}")
+    database.execute("CREATE MACRO get_json_object(document, path) AS json_extract_string(document, path)")
     for table in sorted(pathlib.Path(folder).iterdir()):
         files = str(table / "*.parquet").replace("'", "''")
         database.execute(f"CREATE TABLE {table.name} AS FROM read_parquet('{files}')")

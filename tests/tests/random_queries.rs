@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use sheaf_tests::ClusterShape;
 use sheaf_tests::queries::differential::{self, DifferentialOptions};
-use sheaf_tests::queries::random::{FIRST_OPERATOR, FIRST_PATTERN, OPERATOR_PATTERNS};
+use sheaf_tests::queries::random::{FIRST_OPERATOR, FIRST_PATTERN, FIRST_REWRITE, OPERATOR_PATTERNS};
 
 /// Runs `count` queries of one seed from number `first` on, each in one process and on one of the clusters.
 fn compare_with_duckdb(first: u64, count: u64, shapes: &[ClusterShape]) {
@@ -24,6 +24,8 @@ fn compare_with_duckdb(first: u64, count: u64, shapes: &[ClusterShape]) {
     let report = differential::run_differential_test(&options);
     println!("{report}");
     report.check().unwrap();
+    // Every rewrite pattern is valid, so a rejection is a failed rewrite.
+    assert!(first < FIRST_REWRITE || report.rejected.is_empty(), "{report}");
 }
 
 #[test]
@@ -47,6 +49,13 @@ fn each_added_operator_matches_duckdb_on_one_and_three_workers() {
 #[ignore = "full tier"]
 fn three_hundred_operator_patterns_match_duckdb_on_every_cluster_shape() {
     compare_with_duckdb(FIRST_OPERATOR, 300, &ClusterShape::all());
+}
+
+#[test]
+#[ignore = "full tier"]
+fn rewrite_patterns_match_duckdb_on_one_and_three_workers_with_small_and_large_memory() {
+    let shapes = ClusterShape::combinations(&[1, 3], &[2], &["64MiB".to_owned(), "4GiB".to_owned()]);
+    compare_with_duckdb(FIRST_REWRITE, 400, &shapes);
 }
 
 #[test]

@@ -162,7 +162,8 @@ fn compare_non_floats(a: &[ResultValue], b: &[ResultValue]) -> Ordering {
 
 fn compare_floats(a: &[ResultValue], b: &[ResultValue]) -> Ordering {
     let compare_pair = |pair: (&ResultValue, &ResultValue)| match pair {
-        (ResultValue::Float(a), ResultValue::Float(b)) => a.total_cmp(b),
+        // Zeros of both signs match, so they must not decide the order.
+        (ResultValue::Float(a), ResultValue::Float(b)) => a.partial_cmp(b).unwrap_or_else(|| a.total_cmp(b)),
         _ => Ordering::Equal,
     };
     a.iter().zip(b).map(compare_pair).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)

@@ -14,6 +14,7 @@ mod fragment;
 mod joins;
 mod operator_patterns;
 mod patterns;
+mod rewrite_patterns;
 mod rows;
 mod selects;
 mod set_operations;
@@ -41,6 +42,9 @@ pub const FIRST_PATTERN: u64 = 1_000_000;
 /// Statements from this number on follow the templates in `operator_patterns.rs`.
 pub const FIRST_OPERATOR: u64 = 2_000_000;
 
+/// Statements from this number on follow the templates in `rewrite_patterns.sql`.
+pub const FIRST_REWRITE: u64 = 3_000_000;
+
 /// Returns the seed of the tables that a statement reads.
 pub fn table_seed(seed: u64, number: u64) -> u64 {
     SeededRng::new(seed, &format!("group {}", number / STATEMENTS_PER_GROUP)).next()
@@ -57,6 +61,9 @@ pub fn generate_statement(seed: u64, number: u64) -> SqlFragment {
     let rng = SeededRng::new(seed, &format!("statement {number}"));
     let mut generator =
         QueryGenerator { rng, tables, alias_count: 0, select_list_count: 0, subquery_budget: 3, ctes: Vec::new() };
+    if number >= FIRST_REWRITE {
+        return generator.rewrite_pattern(number);
+    }
     if number >= FIRST_OPERATOR {
         return generator.operator_pattern(number);
     }
