@@ -168,8 +168,7 @@ class Partitions(DeltaCase):
         columns = [ID, column("x", "double"), column("town", "string"), column("flag", "boolean")]
         for table in ("one", "three", "peer"):
             self.create(table, columns, partitions=["town", "flag"])
-        for first in range(0, 120, 40):
-            write_deltalake(self.folder / "peer", rows.slice(first, 40), mode="append")
+        write_deltalake(self.folder / "peer", rows, mode="append")
 
         def describe(adds):
             return [(add["partitionValues"], json.loads(add["stats"])) for add in adds]
@@ -186,12 +185,14 @@ class Partitions(DeltaCase):
         self.assertEqual(self.peer_reads("three"), rows.to_pylist())
 
     def test_a_large_row_group_is_written_in_several_rounds(self):
-        # The 40 MB of strings exceed the 32 MiB that a task buffers.
-        rows = pa.table({"id": range(10_000), "part": np.arange(10_000) % 2, "text": ["z" * 4000] * 10_000})
+        # The 60 MB of strings exceed the 48 MiB that a task buffers.
+        rows = pa.table({"id": range(10_000), "part": np.arange(10_000) % 2, "text": ["z" * 6000] * 10_000})
         self.create("large", [ID, column("part", "long"), column("text", "string")], partitions=["part"])
         adds = self.write_on(1, "large", rows, group_rows=10_000)
-        self.assertEqual([add["partitionValues"]["part"] for add in adds], ["0", "1", "0", "1"])
-        found = self.peer_reads("large", "SELECT id, part FROM t WHERE length(text) = 4000")
+        self.assertEqual([add["partitionValues"]["part"] for add in adds], ["0", "1"])
+        footer = pq.read_metadata(self.folder / "large" / adds[0]["path"])
+        self.assertEqual([footer.row_group(n).num_rows for n in range(footer.num_row_groups)], [2250, 2250, 500])
+        found = self.peer_reads("large", "SELECT id, part FROM t WHERE length(text) = 6000")
         self.assertEqual(found, rows.select(["id", "part"]).to_pylist())
 
 

@@ -234,7 +234,8 @@ class ByteColumns(FormatCase):
         # Shards of this size start after the first batches of a row group.
         self.write("copy", tables={"t": "bytes"}, shard_rows=17_000, write={"prepared": "copy"})
         self.sheaf("run copy.yaml --workers 2 --threads 1")
-        self.assertGreater(len(list(self.folder.glob("copy/*.parquet"))), 3, "one task read several shards")
+        row_groups = pq.ParquetFile(self.folder / "copy/part-00000.parquet").num_row_groups
+        self.assertGreater(row_groups, 3, "one task read several shards")
         copy, expected = (pq.read_table(self.folder / name).sort_by("id") for name in ("copy", "bytes"))
         for name in expected.column_names:
             self.assertTrue(copy[name].equals(expected[name]), name)

@@ -4,6 +4,7 @@
 //! must keep their caches in the meantime. The last tests cover workers that have no coordinator.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
@@ -169,7 +170,7 @@ write: {prepared: more/prepared/, features: more/features/}\n";
     let expected = undisturbed(&mut cluster);
     let first = read_outputs(&cluster);
     assert_eq!(expected["result"]["outputs"].as_array().unwrap().len(), 3, "{expected:#}");
-    assert!(first.len() > 20, "{} files", first.len());
+    assert_eq!(first.len(), 3, "each output is one file");
 
     cluster.kill_coordinator();
     cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-output")]);
@@ -185,6 +186,44 @@ write: {prepared: more/prepared/, features: more/features/}\n";
     assert!(read_outputs(&cluster) == first, "the outputs differ");
     let left = files(cluster.folder().join("more")).into_iter().filter(|f| f.file_name().unwrap().as_encoded_bytes()[0] == b'.');
     assert_eq!(left.count(), 0, "temporary directories were left behind");
+    cluster.finish();
+}
+
+#[test]
+fn a_query_writes_the_same_files_through_crashes() {
+    let job_text = "version: 1
+name: writer
+tables: {rows: data/}
+prepare: SELECT a.id, a.city, b.amount FROM rows a JOIN rows b ON a.id = b.id
+write: {prepared: more/out/, partition_by: [city]}
+";
+    let read_partitions = |cluster: &TestCluster| -> BTreeMap<PathBuf, Vec<u8>> {
+        let partitions = files(cluster.folder().join("more/out")).into_iter().filter(|path| path.is_dir());
+        partitions.flat_map(files).map(|file| (file.clone(), std::fs::read(file).unwrap())).collect()
+    };
+    let mut cluster = cluster(2, job_text);
+    let job = cluster.submit("job.yaml", &[]);
+    let expected = cluster.wait_end(&job);
+    let first = read_partitions(&cluster);
+    assert!(first.len() > 2, "{} files", first.len());
+    std::fs::remove_dir_all(cluster.folder().join("more/out")).unwrap();
+
+    // The second journal entry has the query's fragments.
+    cluster.kill_coordinator();
+    cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-journal#2")]);
+    cluster.hold_query_tasks();
+    let job = cluster.submit("job.yaml", &[]);
+    cluster.wait_held(&job);
+    cluster.kill_worker(1);
+    cluster.release_hold();
+    cluster.wait_until("a crash after the query", |cluster| cluster.coordinator().exit_status());
+    for point in ["within write prepared", "after-decision"] {
+        cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", point)]);
+        cluster.wait_until(&format!("a crash at {point}"), |cluster| cluster.coordinator().exit_status());
+    }
+    cluster.start_coordinator();
+    assert_eq!(cluster.wait_end(&job)["result"]["rows"], expected["result"]["rows"]);
+    assert!(read_partitions(&cluster) == first, "the outputs differ");
     cluster.finish();
 }
 

@@ -157,6 +157,11 @@ fn row_positions_and_ordered_and_partitioned_output() {
 }
 
 #[test]
+fn outputs_have_few_files_with_the_same_bytes_on_any_cluster() {
+    passes("test_output_files");
+}
+
+#[test]
 fn models_in_sql_match_scikit_learn() {
     passes("test_sql_models");
 }

@@ -17,7 +17,6 @@ use std::time::Instant;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use sheaf_dataflow::blobs::BlobLocations;
-use sheaf_dataflow::microseconds;
 use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::stage_spec::{StageSpecification, TaskOutput, encode_outputs, merge_outputs};
@@ -29,7 +28,8 @@ use sheaf_learn_core::blob::SharedBlobStore;
 use sheaf_learn_core::program::DistributedProgram;
 use sheaf_model_spec::user_code::{PythonEnvironment, UserCodeRequest, UserCodeRunner};
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
-use sheaf_score::chunk::{ChunkDestination, ChunkSummary, ROW_GROUP_BYTES, monitor_chunk, write_chunk};
+use sheaf_output::files::{FileAssembler, FileDestination, FragmentTarget, ROW_GROUP_BYTES};
+use sheaf_score::chunk::{ChunkSummary, buffer_bytes, write_chunk};
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -64,12 +64,12 @@ enum StageKind {
     HashRows(ShardReader),
     /// Finds the equal content hashes in each range of hashes.
     FindDuplicates { ids: ContentIds, prefix_counts: Vec<PrefixCounts> },
-    /// Checks whether microsecond precision suffices for some timestamp columns.
-    CheckTimestampPrecision { reader: ShardReader, chunks: Vec<u32> },
     /// Writes the prepared rows to the directory `area`, which belongs to the job, in a single task.
     Materialize { dataset: StageDataset, area: String },
     /// Transforms each chunk of shards, and writes the rows if there is a destination `to`.
-    Write { reader: ShardReader, rows: CompiledRows, chunks: Vec<u32>, to: Option<ChunkDestination> },
+    Write { reader: ShardReader, rows: CompiledRows, chunks: Vec<u32>, to: Option<Box<FragmentTarget>> },
+    /// Concatenates fragments into the files of an output.
+    AssembleFiles { assembler: Box<FileAssembler>, destination: Box<FileDestination> },
 }
 
 /// The index of a shard or task, and its result.
@@ -103,11 +103,6 @@ impl StageRunner {
             StageSpecification::FindDuplicates { ids, prefix_counts } => {
                 (ids.count_duplicate_tasks(), StageKind::FindDuplicates { ids, prefix_counts })
             }
-            StageSpecification::CheckTimestamps { dataset, columns, chunk_bounds: chunks } => {
-                let reader = ShardReader::open(pages.attach(dataset)?, resources.execution.stores.clone(), Some(columns)).await?;
-                // `chunks` holds boundaries, so there is one task fewer than it has entries.
-                (chunks.len().saturating_sub(1) as u32, StageKind::CheckTimestampPrecision { reader, chunks })
-            }
             StageSpecification::Materialize { dataset, output_dir: area } => {
                 (1, StageKind::Materialize { dataset: pages.attach(dataset)?, area })
             }
@@ -127,16 +122,21 @@ impl StageRunner {
                     StageKind::Iterative(Arc::new(IterativeStage::open(dataset, *view, program, calls, &resources).await?)),
                 )
             }
-            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, output_dir: to, upload_prefix, blobs } => {
+            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, fragments: to, blobs } => {
                 if let Some((model, blobs)) = rows.model().zip(blobs) {
                     model.kind().attach_blob_store(&open_blobs(blobs));
                 }
                 let (leaf_count, now_ns) = (chunks.len().saturating_sub(1) as u32, dataset.now_ns.unwrap_or_default());
-                // The worker applies its own store restrictions, whatever the coordinator requests.
-                let to = to.map(|to| ChunkDestination::open(&resources.execution.stores, &to, upload_prefix)).transpose()?;
-                let reader = ShardReader::open(pages.attach(dataset)?, resources.execution.stores.clone(), rows.inputs()).await?;
+                let reader =
+                    ShardReader::open_for_output(pages.attach(dataset)?, resources.execution.stores.clone(), &rows).await?;
                 let rows = rows.compile(reader.schema(), &resources.execution.create_session(now_ns))?;
                 (leaf_count, StageKind::Write { reader, rows, chunks, to })
+            }
+            StageSpecification::AssembleFiles { output, fragment_dir, output_dir, upload_prefix } => {
+                // The worker applies its own store restrictions, whatever the coordinator requests.
+                let destination = Box::new(FileDestination::open(&resources.execution.stores, &output_dir, upload_prefix)?);
+                let assembler = Box::new(FileAssembler::new(&resources.execution.stores, &fragment_dir, &output));
+                (assembler.task_count(), StageKind::AssembleFiles { assembler, destination })
             }
             StageSpecification::DescribeEnvironment { environment } => (1, StageKind::DescribeEnvironment(environment)),
             StageSpecification::Paged { .. } => return Err(ExecutionError::internal("the stage specification is paged twice")),
@@ -335,12 +335,6 @@ impl StageRunner {
                 let _grant = self.resources.cache.budget().reserve_working(bytes).await;
                 Ok((ids.write_duplicates(&self.resources.execution.stores, task, prefix_counts).await?.to_string(), (0, None)))
             }
-            StageKind::CheckTimestampPrecision { reader, chunks } => {
-                let shards = chunks[task as usize]..chunks[task as usize + 1];
-                let _grant =
-                    self.resources.cache.budget().reserve_working(reader.estimate_working_bytes(shards.clone()).await?).await;
-                Ok((microseconds::is_lossless(reader, shards).await?.to_string(), (0, None)))
-            }
             StageKind::Materialize { dataset, area } => {
                 let materialized =
                     materialize(&dataset.load_with_all_files().await?, &self.resources.execution.stores, area).await?;
@@ -349,15 +343,20 @@ impl StageRunner {
             }
             StageKind::Write { reader, rows, chunks, to } => {
                 let shards = chunks[task as usize]..chunks[task as usize + 1];
-                // Reserve memory for the output as well: one row group and one batch.
-                let output_bytes = ROW_GROUP_BYTES.saturating_add(rows.batch_bytes());
+                // Reserve memory for the output as well: the buffer, a row group and its fragment, and one batch.
+                let output_bytes =
+                    (to.as_deref().map_or(0, buffer_bytes) + 2 * ROW_GROUP_BYTES).saturating_add(rows.batch_bytes());
                 let bytes = reader.estimate_working_bytes(shards.clone()).await?.saturating_add(output_bytes as u64);
                 let _grant = self.resources.cache.budget().reserve_working(bytes).await;
-                let (files, summary) = match to {
-                    Some(to) => write_chunk(reader, rows, shards, to, task).await?,
-                    None => (Vec::new(), monitor_chunk(reader, rows, shards).await?),
-                };
-                Ok((serde_json::to_string(&files).map_err(ExecutionError::internal)?, summary))
+                let (fragments, summary) =
+                    write_chunk(reader, rows, shards, &self.resources.execution.stores, to.as_deref()).await?;
+                Ok((serde_json::to_string(&fragments).map_err(ExecutionError::internal)?, summary))
+            }
+            StageKind::AssembleFiles { assembler, destination } => {
+                // The task holds the pieces that it reads ahead, and two copies of a row group.
+                let _grant = self.resources.cache.budget().reserve_working(3 * ROW_GROUP_BYTES as u64).await;
+                let files = assembler.assemble(task, destination).await?;
+                Ok((serde_json::to_string(&files).map_err(ExecutionError::internal)?, (0, None)))
             }
         }
     }

@@ -8,11 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
-use sheaf_coordinator::driver::file_boundaries;
+use sheaf_coordinator::driver::plan_chunks;
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::error_limits::list_error_limit_jobs;
-use sheaf_dataflow::microseconds;
-use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::score::{pipeline_features, set_scoring_input, training_parse_options};
@@ -21,11 +19,12 @@ use sheaf_job::{Job, PredictionDetails};
 use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
 use sheaf_output::StagedFile;
+use sheaf_output::files::{EncodedOutput, FileAssembler, FileDestination, FileLayout, FragmentTarget, copies_timestamps};
 use sheaf_registry::job_result::{JobResult, PhaseDuration};
 use sheaf_registry::models::{ModelRecord, ModelRegistry};
 use sheaf_registry::observation::MonitoringObservation;
 use sheaf_requests::job_request::{JobRequest, PredictRequest, pin_now};
-use sheaf_score::chunk::{ChunkDestination, write_chunk};
+use sheaf_score::chunk::write_chunk;
 use sheaf_score::drift_monitor::{self, DriftMonitor};
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_statistics::drift::DriftCounts;
@@ -292,37 +291,26 @@ async fn predict_in_process(
     }
     Box::pin(enforce_error_limits(list_error_limit_jobs(&job, &job_plan), execution, scratch, now_ns)).await?;
     let dataset = prepare_dataset(&job_plan, execution, scratch).await?;
-    let reader = ShardReader::open(Arc::new(dataset.clone()), execution.stores.clone(), output_spec.inputs()).await?;
-    let mut compiled =
+    let reader = ShardReader::open_for_output(Arc::new(dataset.clone()), execution.stores.clone(), &output_spec).await?;
+    let compiled =
         output_spec.compile(reader.schema(), &execution.create_session(job_plan.now_ns)).map_err(ExecutionError::from)?;
-    let timestamp_columns = microseconds::columns_to_check(&reader.schema(), &compiled.schema());
-    // Write timestamps in microseconds if all their values fit that precision.
-    if !timestamp_columns.is_empty() {
-        let timestamp_columns =
-            ShardReader::open(Arc::new(dataset.clone()), execution.stores.clone(), Some(timestamp_columns)).await?;
-        if microseconds::is_lossless(&timestamp_columns, 0..dataset.shard_count()).await? {
-            compiled = CompiledRows::InMicroseconds(Box::new(compiled));
-        }
-    }
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
     let mut output = target.open(&execution.stores).await?;
     output.warnings.iter().for_each(|warning| progress.note(&format!("warning: {warning}")));
     let warnings = [job_plan.warnings.as_slice(), &output.warnings].concat();
     let layout = output.plan_layout(compiled.schema()).await;
-    let chunk_boundaries = file_boundaries(dataset.boundaries(), dataset.shard_count());
+    let chunk_boundaries = plan_chunks(&dataset, &output_spec);
     // Merge the drift statistics along the same reduction tree as a cluster does, so that the results are identical.
     let mut drift_merger = ReductionTreeMerger::new(chunk_boundaries.len() as u32 - 1);
     // Score each chunk (a range of shards) into staged files, which become visible only when they are committed below.
     let write = async || -> Result<Vec<StagedFile>, ExecutionError> {
-        let compiled = match layout? {
-            Some(layout) => compiled.into_delta(layout)?,
-            None => compiled,
-        };
-        let destination = ChunkDestination::open(&execution.stores, &output.staging_directory(), output.upload_prefix())?;
-        let mut files = Vec::new();
+        let narrows_timestamps = copies_timestamps(&reader.schema(), &compiled.schema());
+        let layout = FileLayout { delta: layout?, narrows_timestamps, ..FileLayout::default() };
+        let target = FragmentTarget { directory: scratch.join("fragments").to_string_lossy().into_owned(), layout };
+        let mut fragments = Vec::new();
         for (index, bounds) in chunk_boundaries.windows(2).enumerate() {
-            let (staged_files, (row_count, drift_counts)) =
-                write_chunk(&reader, &compiled, bounds[0]..bounds[1], &destination, index as u32).await?;
+            let (chunk_fragments, (row_count, drift_counts)) =
+                write_chunk(&reader, &compiled, bounds[0]..bounds[1], &execution.stores, Some(&target)).await?;
             drift_merger.insert(
                 ReductionBlock { level: 0, index: index as u32 },
                 drift_counts,
@@ -332,7 +320,15 @@ async fn predict_in_process(
                 },
             )?;
             phase.advance(row_count);
-            files.extend(staged_files);
+            fragments.extend(chunk_fragments);
+        }
+
+        let assembler =
+            FileAssembler::new(&execution.stores, &target.directory, &EncodedOutput { layout: target.layout, fragments });
+        let destination = FileDestination::open(&execution.stores, &output.staging_directory(), output.upload_prefix())?;
+        let mut files = Vec::new();
+        for task in 0..assembler.task_count() {
+            files.extend(assembler.assemble(task, &destination).await?);
         }
         Ok(files)
     };

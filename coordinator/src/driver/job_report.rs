@@ -7,6 +7,7 @@ use sheaf_job::checks::outcome::CheckOutcome;
 use sheaf_job::{CheckSeverity, Job};
 use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::metrics::MetricsOutput;
+use sheaf_learn_core::shard::DataSplit;
 use sheaf_registry::job_result::{
     DecisionRule, FeatureRanking, ForecastSummary, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField,
     PREPARED_ROWS, PredictionIntervalSummary, PromotionResult, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
@@ -24,6 +25,8 @@ pub struct JobReportBuilder {
     pub(super) data_fingerprint: String,
     /// The number of prepared rows.
     pub(super) rows: u64,
+    /// Whether the rows were only written, so that they have no profile and are all in the training split.
+    pub(super) is_write_only: bool,
     /// The outcomes of the checks.
     pub checks: Vec<CheckOutcome>,
     pub(super) profile: ProfileOutput,
@@ -60,6 +63,9 @@ impl JobReportBuilder {
 
     /// Returns the number of rows per data split. Counts from evaluation take precedence over those from profiling.
     fn split_row_counts(&self) -> BTreeMap<String, u64> {
+        if self.is_write_only {
+            return BTreeMap::from([(DataSplit::Train.name().to_owned(), self.rows)]);
+        }
         let row_count = |columns: &Vec<ColumnMoments>| columns.first().map_or(0, |column| column.rows);
         let profile_counts = self.profile.moments.splits.iter().map(|(split, columns)| (split.clone(), row_count(columns)));
         let evaluation_counts = self.metrics.iter().flat_map(|metrics| metrics.rows.clone());

@@ -85,7 +85,7 @@ use crate::stage_timings::StageTimings;
 use crate::{crash, tenancy};
 pub use completion::clean_up_ended_jobs;
 pub use supervisor::{queue_job, supervise};
-pub use write_output::file_boundaries;
+pub use write_output::plan_chunks;
 
 /// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
@@ -260,6 +260,11 @@ impl JobDriver {
     /// Returns the location of the files that are removed when the job ends.
     fn temporary_directory(&self) -> String {
         sheaf_storage::documents::join(&self.context.store_root, &format!("jobs/{}/prepared", self.job))
+    }
+
+    /// Returns the location of the fragments of all outputs.
+    fn fragment_directory(&self) -> String {
+        format!("{}/fragments", self.temporary_directory())
     }
 
     /// Returns the directory for materialized shards, relative to the store root.

@@ -17,9 +17,10 @@ use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
 use sheaf_dataset::query::QueryProgress;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job::Job;
+use sheaf_output::files::FragmentTarget;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_query::{PrepareQueryOptions, StageState};
+use sheaf_query::{PrepareQueryOptions, PreparedRows, StageState};
 use sheaf_storage::documents::join;
 use sheaf_storage::error::DataError;
 
@@ -75,14 +76,32 @@ pub async fn prepare(driver: &mut JobDriver, job: &Job, planned: &DatasetPlan) -
 /// Prepares the planned rows as shards, counting filtered rows or materializing them as the plan requires.
 pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: &DatasetPlan) -> Result<Dataset, ExecutionError> {
     if let Some(dataset) = driver.enter_phase::<Dataset>("prepare", "").await? {
-        // The store may have been restored from a backup since the rows were written.
-        let directory = driver.prepared_directory();
-        return Ok(dataset.relocate(&driver.context.execution.stores, &driver.context.store_root, &directory).await?);
+        return relocate(driver, dataset).await;
     }
+    let PreparedRows::Shards(dataset) = Box::pin(compute_rows(driver, job, planned, None)).await? else {
+        return Err(ExecutionError::internal("the query wrote no shards"));
+    };
+    let dataset = Box::pin(write_content_ids(driver, *dataset)).await?;
+    driver.finish_phase(&dataset).await?;
+    Ok(dataset)
+}
+
+/// Finds the files of a journaled dataset. The store may have been restored from a backup since they were written.
+pub async fn relocate(driver: &JobDriver, dataset: Dataset) -> Result<Dataset, ExecutionError> {
+    Ok(dataset.relocate(&driver.context.execution.stores, &driver.context.store_root, &driver.prepared_directory()).await?)
+}
+
+/// Runs the pass that the plan requires. With an `output`, a query writes its fragments in place of shards.
+pub async fn compute_rows(
+    driver: &mut JobDriver,
+    job: &Job,
+    planned: &DatasetPlan,
+    output: Option<&FragmentTarget>,
+) -> Result<PreparedRows, ExecutionError> {
     let source = planned.dataset.clone();
     let dataset = match planned.required_pass {
         RequiredPass::NotNeeded => source,
-        RequiredPass::Query => run_prepare_query(driver, planned, None).await?,
+        RequiredPass::Query => return run_prepare_query(driver, planned, None, output).await,
         RequiredPass::Count => {
             // Count the rows that pass the filter, with one task per row group.
             let plan = StagePlan::tasks(source.unit_count());
@@ -92,21 +111,19 @@ pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: 
             driver.log(None, log_line);
             match outcome {
                 CountOutcome::Ready(dataset) => dataset,
-                CountOutcome::Query(fallback) => Box::pin(run_prepare_query(driver, &fallback, None)).await?,
+                CountOutcome::Query(fallback) => return Box::pin(run_prepare_query(driver, &fallback, None, output)).await,
                 // An empty dataset needs no materialization. It is valid for checks and monitoring.
                 CountOutcome::Materialize(dataset) if dataset.rows() == 0 => dataset,
                 CountOutcome::Materialize(dataset) => {
                     if job.split.is_some() && job.columns.key.is_empty() {
                         driver.warn(MATERIALIZED_SPLIT_WARNING);
                     }
-                    materialize_filtered(driver, planned, dataset).await?
+                    return materialize_filtered(driver, planned, dataset, output).await;
                 }
             }
         }
     };
-    let dataset = Box::pin(write_content_ids(driver, dataset)).await?;
-    driver.finish_phase(&dataset).await?;
-    Ok(dataset)
+    Ok(PreparedRows::Shards(Box::new(dataset)))
 }
 
 /// Computes the row IDs of a dataset that is read in place, if they depend on the rows' content.
@@ -122,14 +139,17 @@ async fn write_content_ids(driver: &mut JobDriver, mut dataset: Dataset) -> Resu
     Ok(dataset)
 }
 
-/// Writes the rows that a selective filter keeps: with all workers if the table is large, otherwise in one task.
+/// Writes the rows that a selective filter keeps: with all workers for an output or a large table, otherwise in one task.
 async fn materialize_filtered(
     driver: &mut JobDriver,
     planned: &DatasetPlan,
     counted: Dataset,
-) -> Result<Dataset, ExecutionError> {
-    let Some((query, result_bytes)) = planned.as_distributed_filter(&counted) else { return materialize(driver, counted).await };
-    let written = Box::pin(run_prepare_query(driver, &query, Some(result_bytes))).await?;
+    output: Option<&FragmentTarget>,
+) -> Result<PreparedRows, ExecutionError> {
+    let Some((query, result_bytes)) = planned.as_distributed_filter(&counted, output.is_some()) else {
+        return Ok(PreparedRows::Shards(Box::new(materialize(driver, counted).await?)));
+    };
+    let written = Box::pin(run_prepare_query(driver, &query, Some(result_bytes), output)).await?;
     if written.rows() != counted.rows() {
         return Err(ExecutionError::internal(format!(
             "the filter keeps {} rows, but {} were written",
@@ -154,17 +174,18 @@ async fn materialize(driver: &mut JobDriver, dataset: Dataset) -> Result<Dataset
     datasets.pop().ok_or_else(|| ExecutionError::internal("the task that writes the shards returned no dataset"))
 }
 
-/// Runs the query on the distributed query engine and writes its rows as shards.
+/// Runs the query on the distributed query engine and writes its rows as shards, or as the fragments of `output`.
 async fn run_prepare_query(
     driver: &mut JobDriver,
     planned: &DatasetPlan,
     result_bytes: Option<u64>,
-) -> Result<Dataset, ExecutionError> {
+    output: Option<&FragmentTarget>,
+) -> Result<PreparedRows, ExecutionError> {
     // Replicas of the query's shuffle data are stored under `exchange`.
     let replica_dir = format!("jobs/{}/exchange/{}-{}", driver.job, driver.phase_number, driver.context.epoch);
     let (output_dir, replica_dir) =
         (join(&driver.context.store_root, &driver.prepared_directory()), join(&driver.context.store_root, &replica_dir));
-    let options = PrepareQueryOptions { output_dir, replica_dir, partitions: None, result_bytes };
+    let options = PrepareQueryOptions { output_dir, replica_dir, partitions: None, result_bytes, output: output.cloned() };
     let registration = driver.context.query_registry.register(QueryOwner::Job(driver.job.clone()));
     driver.context.feeds.timelines.record_query(&driver.job, &registration.progress);
     let (queries, mut logged_waiting) = (driver.context.queries.with_progress_tracker(&registration.progress), false);
@@ -209,7 +230,7 @@ async fn run_prepare_query(
     registration.end(
         prepared
             .as_ref()
-            .map_or_else(|e| QueryEndState::Failed(e.to_string()), |dataset| QueryEndState::Succeeded(dataset.rows())),
+            .map_or_else(|e| QueryEndState::Failed(e.to_string()), |prepared| QueryEndState::Succeeded(prepared.rows())),
     );
     Ok(prepared?)
 }

@@ -9,7 +9,7 @@ use sheaf_requests::job_request::{PredictRequest, predict_request_for_section};
 use sheaf_score::drift_monitor::{self, DriftMonitor};
 
 use super::checks::enforce_error_limits;
-use super::write_output::{self, OutputDestination, WrittenOutput};
+use super::write_output::{self, OutputDestination, OutputSource, WrittenOutput};
 use super::{DatasetRole, DriverOutput, JobDriver, monitor, phases, timing_report};
 use crate::validate::load_artifact;
 
@@ -71,11 +71,12 @@ async fn score(
         mode,
         format,
         partition_by: &[],
+        text: None,
         writer: request.writer(),
         phase: "score",
         detail: &request.reference,
     };
-    let mut written = write_output::write(driver, &dataset, output_rows.clone(), &destination).await?;
+    let mut written = write_output::write(driver, OutputSource::Shards(&dataset, output_rows.clone()), &destination).await?;
     let Some(drift_monitor) = drift_monitor else { return Ok((written, None)) };
     let observation =
         monitor::observe(driver, &drift_monitor, (&dataset, output_rows), written.drift_counts.take(), "predict").await?;

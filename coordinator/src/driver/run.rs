@@ -17,6 +17,10 @@ pub async fn run(driver: &mut JobDriver, submitted: &Job) -> Result<DriverOutput
     // Plan and prepare the rows, and stop if they fail a data quality check.
     let plan = phases::plan_and_verify(driver, submitted).await?;
     let python = Box::pin(user_code::describe_environment(driver, submitted)).await?;
+    if let Some(mut report) = Box::pin(write_section::run_write_only(driver, submitted, &plan)).await? {
+        report.recipe = Some(describe_recipe(submitted));
+        return Ok(DriverOutput { result: report.build_result(driver, submitted, ResultState::Succeeded), violation: None });
+    }
     let CheckedRows { forecast_job, plan, dataset, checks } = Box::pin(prepare_and_check(driver, submitted, plan)).await?;
     let rows = JobRows { plan, dataset };
     let mut report = JobReportBuilder::new(&rows.dataset);

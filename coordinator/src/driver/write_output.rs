@@ -1,27 +1,49 @@
 //! Writes the rows of a dataset, its feature matrix or its predictions to a local directory or an object store.
 //!
-//! Each task writes a contiguous range of shards to one Parquet file, in the order of the prepared rows. The output is
-//! committed exactly once, even across failures.
+//! One stage encodes ranges of shards as [fragments](sheaf_output::files), unless the job's query has done so, and another
+//! assembles the files. The output is committed exactly once, even across failures.
 
 use std::sync::Arc;
 
 use arrow_schema::SchemaRef;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::stage::StagePlan;
-use sheaf_dataflow::microseconds;
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::stage_spec::{StageSpecification, decode_outputs};
 use sheaf_dataset::Dataset;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_formats::delta::DeltaLayout;
 use sheaf_output as output;
+use sheaf_output::files::{EncodedOutput, FileAssembler, FileLayout, Fragment, FragmentTarget, copies_timestamps};
 use sheaf_statistics::drift::DriftCounts;
-use sheaf_table_spec::{TableFormat, WriteMode};
+use sheaf_table_spec::{TableFormat, TextOutput, WriteMode};
 
 use super::{JobDriver, phases};
 use crate::aggregator_handle::StageOutput;
 use crate::event_loop::FinishedStage;
 use crate::{crash, dead_jobs};
+
+/// The number of shards that a task copies to an output, if that leaves [`MIN_CHUNKS`] tasks.
+const CHUNK_SHARDS: u32 = 8;
+const MIN_CHUNKS: u32 = 8;
+
+/// The rows of an output.
+pub enum OutputSource<'a> {
+    /// The rows are computed from the shards of a dataset.
+    Shards(&'a Dataset, OutputRows),
+    /// The job's query has encoded rows of this schema.
+    Encoded(SchemaRef, Box<EncodedOutput>),
+}
+
+impl OutputSource<'_> {
+    fn rows(&self) -> u64 {
+        match self {
+            Self::Shards(dataset, _) => dataset.rows(),
+            Self::Encoded(_, output) => output.rows(),
+        }
+    }
+}
 
 /// The destination of an output.
 pub struct OutputDestination<'a> {
@@ -33,12 +55,39 @@ pub struct OutputDestination<'a> {
     pub format: Option<TableFormat>,
     /// The columns by which the files are partitioned.
     pub partition_by: &'a [String],
+    /// The format of text files, if the files are not Parquet.
+    pub text: Option<&'a TextOutput>,
     /// The identity of the writer, which determines whether it may replace an existing output.
     pub writer: String,
     /// The name of the phase that writes the output.
     pub phase: &'a str,
     /// The detail shown next to the phase name.
     pub detail: &'a str,
+}
+
+impl OutputDestination<'_> {
+    fn to_target(&self, driver: &JobDriver) -> output::OutputTarget {
+        output::OutputTarget {
+            location: self.to.to_owned(),
+            mode: self.mode,
+            format: self.format,
+            partition_by: self.partition_by.to_vec(),
+            writer: self.writer.clone(),
+            token: driver.job.0.clone(),
+            first_job: driver.first_job.clone(),
+        }
+    }
+
+    fn to_fragment_target(&self, driver: &JobDriver, delta: Option<DeltaLayout>, narrows_timestamps: bool) -> FragmentTarget {
+        let layout = FileLayout { partition_by: self.partition_by.to_vec(), text: self.text.cloned(), delta, narrows_timestamps };
+        FragmentTarget { directory: driver.fragment_directory(), layout }
+    }
+
+    /// Returns the target to which a query writes its rows for this destination.
+    pub(super) async fn plan_fragments(&self, driver: &JobDriver, schema: SchemaRef) -> Result<FragmentTarget, ExecutionError> {
+        let delta = self.to_target(driver).plan_layout(&driver.context.execution.stores, schema).await?;
+        Ok(self.to_fragment_target(driver, delta, /* narrows_timestamps */ true))
+    }
 }
 
 /// A committed output.
@@ -56,8 +105,7 @@ pub struct WrittenOutput {
 /// Writes an output as a separate phase.
 pub async fn write(
     driver: &mut JobDriver,
-    dataset: &Dataset,
-    row_count: OutputRows,
+    source: OutputSource<'_>,
     destination_spec: &OutputDestination<'_>,
 ) -> Result<WrittenOutput, ExecutionError> {
     let describe = |written: &WrittenOutput| format!("{} rows to {}", written.rows, written.path);
@@ -66,15 +114,7 @@ pub async fn write(
         return Ok(written);
     }
     let stores = driver.context.execution.stores.clone();
-    let destination = output::OutputTarget {
-        location: destination_spec.to.to_owned(),
-        mode: destination_spec.mode,
-        format: destination_spec.format,
-        partition_by: destination_spec.partition_by.to_vec(),
-        writer: destination_spec.writer.clone(),
-        token: driver.job.0.clone(),
-        first_job: driver.first_job.clone(),
-    };
+    let destination = destination_spec.to_target(driver);
     let committed = match driver.decided_document() {
         Some(document) => {
             let commit: output::StagedCommit = driver.context.documents.get_record(document).await?;
@@ -87,9 +127,9 @@ pub async fn write(
     let written = match committed {
         Some(path) => {
             driver.log(None, format!("this run has committed its rows to {path}, so they are not written again"));
-            WrittenOutput { path, rows: dataset.rows(), drift_counts: None }
+            WrittenOutput { path, rows: source.rows(), drift_counts: None }
         }
-        None => write_and_commit(driver, dataset, row_count, &destination).await?,
+        None => Box::pin(write_and_commit(driver, source, destination_spec)).await?,
     };
     driver.effects.record_published(describe(&written));
     crash::crash_point("after-output");
@@ -101,11 +141,13 @@ pub async fn write(
 /// output.
 async fn write_and_commit(
     driver: &mut JobDriver,
-    dataset: &Dataset,
-    rows: OutputRows,
-    destination: &output::OutputTarget,
+    source: OutputSource<'_>,
+    destination_spec: &OutputDestination<'_>,
 ) -> Result<WrittenOutput, ExecutionError> {
-    let (rows, schema) = choose_timestamp_unit(driver, dataset, rows).await?;
+    let (input_schema, schema) = find_schemas(driver, &source).await?;
+    let narrows_timestamps = copies_timestamps(&input_schema, &schema);
+    let prepared_rows = source.rows();
+    let destination = &destination_spec.to_target(driver);
     let (stores, attempt) = (&driver.context.execution.stores, driver.context.epoch);
     dead_jobs::record_output(&driver.context, driver.phase_number, destination).await?;
     let mut output = match driver.context.is_durable {
@@ -122,29 +164,33 @@ async fn write_and_commit(
             return Err(error);
         }
     };
-    let rows = match layout.clone() {
-        Some(layout) => OutputRows::Delta { rows: Box::new(rows), layout: Box::new(layout) },
-        None if destination.partition_by.is_empty() => rows,
-        None => OutputRows::Partitioned(Box::new(rows), destination.partition_by.clone()),
-    };
-    // There is one task per output file. `chunks` holds the boundaries of the files, so it has one more entry.
-    let chunks = file_boundaries(dataset.boundaries(), dataset.shard_count());
-    // Each attempt of a task reports its own uploads.
-    let plan = StagePlan { is_deterministic: output.upload_prefix().is_none(), ..StagePlan::tasks(chunks.len() as u32 - 1) };
-    let spec = StageSpecification::Write {
-        dataset: dataset.clone(),
-        rows,
-        chunk_bounds: chunks,
-        output_dir: Some(output.staging_directory()),
-        upload_prefix: output.upload_prefix(),
-        blobs: None,
-    };
+    let output_dir = output.staging_directory();
+    let upload_prefix = output.upload_prefix();
     driver.effects.replace_staged(Some(output));
+
+    let target = destination_spec.to_fragment_target(driver, layout.clone(), narrows_timestamps);
+    let (encoded, drift_counts) = match source {
+        OutputSource::Shards(dataset, rows) => {
+            let (fragments, drift_counts) = run_chunks(driver, dataset, rows, Some(Box::new(target.clone()))).await?;
+            (Box::new(EncodedOutput { layout: target.layout, fragments }), drift_counts)
+        }
+        OutputSource::Encoded(_, encoded) if encoded.layout == target.layout => (encoded, None),
+        OutputSource::Encoded(..) => {
+            let message =
+                format!("the Delta table {} was redefined while its rows were computed; run the job again", destination.location);
+            return Err(ExecutionError::new(ExecutionErrorKind::Data, message));
+        }
+    };
+
+    let tasks = FileAssembler::new(&driver.context.execution.stores, &target.directory, &encoded).task_count();
+    // Each attempt of a task reports its own uploads.
+    let plan = StagePlan { is_deterministic: upload_prefix.is_none(), ..StagePlan::tasks(tasks) };
+    let spec = StageSpecification::AssembleFiles { output: encoded, fragment_dir: target.directory, output_dir, upload_prefix };
     let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
     let files: Vec<_> = phases::task_outputs::<Vec<output::StagedFile>>(&finished_stage)?.into_iter().flatten().collect();
     let rows: u64 = files.iter().map(|file| file.rows).sum();
-    if rows != dataset.rows() {
-        return Err(ExecutionError::internal(format!("{rows} rows were written, but {} were prepared", dataset.rows())));
+    if rows != prepared_rows {
+        return Err(ExecutionError::internal(format!("{rows} rows were written, but {prepared_rows} were prepared")));
     }
     let commit = output::StagedCommit { attempt, files, layout };
     let document = driver.context.documents.put_record(&commit).await?;
@@ -154,11 +200,7 @@ async fn write_and_commit(
         .effects
         .replace_staged(None)
         .ok_or_else(|| ExecutionError::internal("the output was discarded before its commit"))?;
-    Ok(WrittenOutput {
-        path: output.commit(commit.files).await?,
-        rows,
-        drift_counts: extract_monitoring_counts(&finished_stage)?,
-    })
+    Ok(WrittenOutput { path: output.commit(commit.files).await?, rows, drift_counts })
 }
 
 /// Scores the rows to collect monitoring counts, without writing anything.
@@ -167,24 +209,8 @@ pub async fn collect_monitoring_counts(
     dataset: &Dataset,
     rows: OutputRows,
 ) -> Result<DriftCounts, ExecutionError> {
-    let chunks = file_boundaries(dataset.boundaries(), dataset.shard_count());
-    let plan = StagePlan::tasks(chunks.len() as u32 - 1);
-    let finished_stage = driver
-        .run_next_stage(
-            plan,
-            StageSpecification::Write {
-                dataset: dataset.clone(),
-                rows,
-                chunk_bounds: chunks,
-                output_dir: None,
-                upload_prefix: None,
-                blobs: None,
-            },
-            /* use_checkpoints */ false,
-        )
-        .await?;
-    extract_monitoring_counts(&finished_stage)?
-        .ok_or_else(|| ExecutionError::internal("no monitoring counts were collected for the monitored rows"))
+    let (_, drift_counts) = run_chunks(driver, dataset, rows, None).await?;
+    drift_counts.ok_or_else(|| ExecutionError::internal("no monitoring counts were collected for the monitored rows"))
 }
 
 fn extract_monitoring_counts(finished_stage: &FinishedStage) -> Result<Option<DriftCounts>, ExecutionError> {
@@ -192,48 +218,44 @@ fn extract_monitoring_counts(finished_stage: &FinishedStage) -> Result<Option<Dr
     Ok(decode_outputs(bytes)?.into_iter().find_map(|output| output.drift_counts))
 }
 
-/// Chooses the timestamp unit of the output, and returns the rows to write with their schema.
-///
-/// Timestamps are converted to microseconds if a pass over the data shows that this loses no precision.
-async fn choose_timestamp_unit(
+/// Has the workers compute the output rows. Returns their fragments if there is a target, and their monitoring counts.
+async fn run_chunks(
     driver: &mut JobDriver,
     dataset: &Dataset,
     rows: OutputRows,
-) -> Result<(OutputRows, SchemaRef), ExecutionError> {
-    let stores = &driver.context.execution.stores;
-    let input_schema = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
-    let output_schema = rows
-        .compile(SchemaRef::clone(&input_schema), &driver.context.execution.create_session(dataset.now_ns.unwrap_or_default()))?
-        .schema();
-    let (columns, chunks) = (
-        microseconds::columns_to_check(&input_schema, &output_schema),
-        file_boundaries(dataset.boundaries(), dataset.shard_count()),
-    );
-    if columns.is_empty() {
-        return Ok((rows, output_schema));
-    }
-    let plan = StagePlan::tasks(chunks.len() as u32 - 1);
-    let finished_stage = driver
-        .run_next_stage(
-            plan,
-            StageSpecification::CheckTimestamps { dataset: dataset.clone(), columns, chunk_bounds: chunks },
-            /* use_checkpoints */ false,
-        )
-        .await?;
-    // A task returns `false` if converting its timestamps to microseconds would lose precision.
-    Ok(match phases::task_outputs::<bool>(&finished_stage)?.contains(&false) {
-        true => (rows, output_schema),
-        false => (OutputRows::InMicroseconds(Box::new(rows)), microseconds::convert_schema(&output_schema)),
-    })
+    fragments: Option<Box<FragmentTarget>>,
+) -> Result<(Vec<Fragment>, Option<DriftCounts>), ExecutionError> {
+    let chunk_bounds = plan_chunks(dataset, &rows);
+    // Two attempts may store the same rows in different fragments, because the bytes of Arrow's nulls are undefined.
+    let plan = StagePlan { is_deterministic: fragments.is_none(), ..StagePlan::tasks(chunk_bounds.len() as u32 - 1) };
+    let spec = StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds, fragments, blobs: None };
+    let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
+    let fragments = phases::task_outputs::<Vec<Fragment>>(&finished_stage)?.into_iter().flatten().collect();
+    Ok((fragments, extract_monitoring_counts(&finished_stage)?))
 }
 
-/// Returns the first shard of each output file, followed by the number of shards. There is one file per load unit (a
-/// Parquet row group of the input) that starts a shard.
-pub fn file_boundaries(mut boundaries: Vec<u32>, shards: u32) -> Vec<u32> {
-    if boundaries.first() != Some(&0) {
-        boundaries.insert(0, 0);
+/// Returns the schema of the prepared columns that an output reads, and the schema of its rows.
+async fn find_schemas(driver: &JobDriver, source: &OutputSource<'_>) -> Result<(SchemaRef, SchemaRef), ExecutionError> {
+    let execution = &driver.context.execution;
+    match source {
+        OutputSource::Encoded(schema, _) => Ok((Arc::clone(schema), Arc::clone(schema))),
+        OutputSource::Shards(dataset, rows) => {
+            let reader = ShardReader::open_for_output(Arc::new(Dataset::clone(dataset)), execution.stores.clone(), rows).await?;
+            let compiled = rows.compile(reader.schema(), &execution.create_session(dataset.now_ns.unwrap_or_default()))?;
+            Ok((reader.schema(), compiled.schema()))
+        }
     }
-    boundaries.retain(|b| *b < shards);
-    boundaries.push(shards);
-    boundaries
+}
+
+/// Returns the first shard of each task that computes an output, followed by the number of shards.
+///
+/// A task starts with a load unit. Features and predictions may be expensive, so they get a task for every unit. Rows
+/// that are only copied get longer tasks, which have more rows of each partition and read fewer units twice.
+pub fn plan_chunks(dataset: &Dataset, rows: &OutputRows) -> Vec<u32> {
+    let shards = dataset.shard_count();
+    let min_shards = if matches!(rows, OutputRows::Prepared) { (shards / MIN_CHUNKS).clamp(1, CHUNK_SHARDS) } else { 1 };
+    let mut bounds = dataset.boundaries();
+    bounds.dedup_by(|next, start| *next - *start < min_shards);
+    bounds.push(shards);
+    bounds
 }

@@ -5,13 +5,15 @@ use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter};
 use sheaf_dataflow::split::SplitRule;
 use sheaf_dataset::Dataset;
+use sheaf_dataset::descriptor::NO_ROWS;
 use sheaf_dataset::plan::DatasetPlan;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::Job;
+use sheaf_query::PreparedRows;
 use sheaf_requests::job_request::output_owner;
 
-use super::JobDriver;
-use super::write_output::{self, OutputDestination};
+use super::write_output::{self, OutputDestination, OutputSource};
+use super::{JobDriver, phases};
 use crate::driver::job_report::JobReportBuilder;
 
 /// Writes the prepared rows, if the job asks for them.
@@ -21,19 +23,65 @@ pub async fn write_prepared(
     dataset: &Dataset,
     report: &mut JobReportBuilder,
 ) -> Result<(), ExecutionError> {
-    let Some(location) = &job.write.prepared else { return Ok(()) };
-    let destination = OutputDestination {
+    let Some(destination) = describe_prepared_output(job) else { return Ok(()) };
+    let source = OutputSource::Shards(dataset, OutputRows::Prepared);
+    report.outputs.push(write_output::write(driver, source, &destination).await?.path);
+    Ok(())
+}
+
+/// Prepares and writes the rows of a job that does nothing else with them, and so needs no shards. Returns `None` for
+/// any other job.
+pub async fn run_write_only(
+    driver: &mut JobDriver,
+    job: &Job,
+    plan: &DatasetPlan,
+) -> Result<Option<JobReportBuilder>, ExecutionError> {
+    let reads_rows = job.train.is_some()
+        || job.write.features.is_some()
+        || job.all_steps().next().is_some()
+        || !job.checks.is_empty()
+        || job.forecast.is_some()
+        || job.columns.query.is_some();
+    let Some(destination) = describe_prepared_output(job).filter(|_| !reads_rows) else { return Ok(None) };
+
+    let schema = plan.dataset.schema();
+    let prepared = match driver.enter_phase::<PreparedRows>("prepare", "").await? {
+        Some(PreparedRows::Shards(dataset)) => PreparedRows::Shards(Box::new(phases::relocate(driver, *dataset).await?)),
+        Some(encoded) => encoded,
+        None => {
+            let target = destination.plan_fragments(driver, schema.clone()).await?;
+            let prepared = Box::pin(phases::compute_rows(driver, job, plan, Some(&target))).await?;
+            driver.finish_phase(&prepared).await?;
+            prepared
+        }
+    };
+    let written = match prepared {
+        PreparedRows::Shards(dataset) => {
+            dataset.check_rows()?;
+            write_output::write(driver, OutputSource::Shards(&dataset, OutputRows::Prepared), &destination).await?
+        }
+        PreparedRows::Encoded(output) if output.rows() == 0 => {
+            return Err(JobError::at("prepare", NO_ROWS).hint("check the filters and joins of the query").into());
+        }
+        PreparedRows::Encoded(output) => write_output::write(driver, OutputSource::Encoded(schema, output), &destination).await?,
+    };
+
+    let report = JobReportBuilder::new(&plan.dataset);
+    Ok(Some(JobReportBuilder { rows: written.rows, is_write_only: true, outputs: vec![written.path], ..report }))
+}
+
+fn describe_prepared_output(job: &Job) -> Option<OutputDestination<'_>> {
+    let location = job.write.prepared.as_ref()?;
+    Some(OutputDestination {
         to: location,
         mode: job.write.mode,
         format: job.write.format,
         partition_by: &job.write.partition_by,
+        text: job.write.text.as_ref(),
         writer: output_owner(job, "prepared"),
         phase: "write prepared",
         detail: "",
-    };
-    let rows = job.write.text.clone().map_or(OutputRows::Prepared, OutputRows::Text);
-    report.outputs.push(write_output::write(driver, dataset, rows, &destination).await?.path);
-    Ok(())
+    })
 }
 
 /// Writes the feature matrix, if the job asks for it.
@@ -58,11 +106,13 @@ pub async fn write_features(
         mode: job.write.mode,
         format: job.write.format,
         partition_by: &[],
+        text: None,
         writer: output_owner(job, "features"),
         phase: "write features",
         detail: "",
     };
-    report.outputs.push(write_output::write(driver, dataset, OutputRows::Features(Box::new(matrix)), &destination).await?.path);
+    let source = OutputSource::Shards(dataset, OutputRows::Features(Box::new(matrix)));
+    report.outputs.push(write_output::write(driver, source, &destination).await?.path);
     Ok(())
 }
 

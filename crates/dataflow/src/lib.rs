@@ -21,7 +21,6 @@ pub mod forecast;
 pub mod group_folds;
 pub mod local_prepare;
 pub mod matrix;
-pub mod microseconds;
 pub mod output_rows;
 pub mod pipeline;
 pub mod plan;

@@ -28,6 +28,7 @@ use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::encoding::EncodingSpec;
+use crate::output_rows::OutputRows;
 use crate::prepared::PreparedShard;
 use column_cache::ColumnCache;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
@@ -67,6 +68,15 @@ impl ShardReader {
         Arc::get_mut(&mut reader.prepare).expect("the reader has not been cloned").keep_dictionaries();
         reader.column_cache = ColumnCache::open(&reader.loader, encoding).map(Arc::new);
         Ok(reader)
+    }
+
+    /// Opens a dataset to read the input columns of an output. Only the split of a feature matrix needs row ids.
+    pub async fn open_for_output(
+        dataset: impl Into<StageDataset>,
+        stores: StoreRegistry,
+        rows: &OutputRows,
+    ) -> Result<Self, DataError> {
+        Self::open_with(dataset.into(), stores, rows.inputs(), matches!(rows, OutputRows::Features(_))).await
     }
 
     /// Opens a dataset to write the content hashes from which its row IDs are derived.

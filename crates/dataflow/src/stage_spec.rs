@@ -16,6 +16,7 @@ use sheaf_errors::ExecutionError;
 use sheaf_learn_core::program::{ProgramSpec, decode, encode};
 use sheaf_model_spec::user_code::PythonEnvironment;
 use sheaf_numeric::partial::MergeablePartial as _;
+use sheaf_output::files::{EncodedOutput, FragmentTarget};
 use sheaf_statistics::drift::DriftCounts;
 
 pub use self::paging::StageSpecWriter;
@@ -73,21 +74,8 @@ pub enum StageSpecification {
         #[serde(default)]
         blobs: Option<BlobLocations>,
     },
-    /// Checks timestamp columns before they are written.
-    ///
-    /// There is one task per chunk of shards, and its output is whether the values can be represented in microseconds.
-    #[serde(rename = "times")]
-    CheckTimestamps {
-        /// The input rows.
-        dataset: Dataset,
-        /// The timestamp columns.
-        columns: Vec<String>,
-        /// The first shard of each chunk, followed by the total number of shards.
-        #[serde(rename = "chunks")]
-        chunk_bounds: Vec<u32>,
-    },
-    /// Transforms shards and writes them as Parquet. There is one task per chunk of shards, and its output lists the
-    /// written files.
+    /// Transforms shards and encodes them for an output. There is one task per chunk of shards, and its output lists its
+    /// fragments.
     Write {
         /// The input rows.
         dataset: Dataset,
@@ -96,15 +84,23 @@ pub enum StageSpecification {
         /// The first shard of each chunk, followed by the total number of shards.
         #[serde(rename = "chunks")]
         chunk_bounds: Vec<u32>,
-        /// The output directory, which gets one file per chunk. If `None`, the rows are only monitored.
-        #[serde(rename = "to")]
-        output_dir: Option<String>,
-        /// The start of the files' final locations, if their uploads stay pending until the commit.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        upload_prefix: Option<String>,
+        /// The location and the format of the fragments. If `None`, the rows are only monitored.
+        fragments: Option<Box<FragmentTarget>>,
         /// The locations of blobs. Coordinators of older releases send none.
         #[serde(default)]
         blobs: Option<BlobLocations>,
+    },
+    /// Concatenates fragments into the files of an output. There is one task per planned file, and its output lists the
+    /// staged files.
+    AssembleFiles {
+        /// The fragments.
+        output: Box<EncodedOutput>,
+        /// The directory of the fragments.
+        fragment_dir: String,
+        /// The staging directory.
+        output_dir: String,
+        /// The start of the files' final locations, if their uploads stay pending until the commit.
+        upload_prefix: Option<String>,
     },
     /// Starts a Python environment. There is one task, and its output has the versions of the packages.
     DescribeEnvironment {
@@ -148,10 +144,10 @@ impl StageSpecification {
                 })
             }
             StageSpecification::FindDuplicates { .. }
+            | StageSpecification::AssembleFiles { .. }
             | StageSpecification::DescribeEnvironment { .. }
             | StageSpecification::Paged { .. } => String::new(),
-            StageSpecification::Write { dataset, chunk_bounds: chunks, .. }
-            | StageSpecification::CheckTimestamps { dataset, chunk_bounds: chunks, .. } => {
+            StageSpecification::Write { dataset, chunk_bounds: chunks, .. } => {
                 let chunk = chunks.get(leaf as usize).zip(chunks.get(leaf as usize + 1));
                 chunk.map_or_else(String::new, |(first, end)| {
                     format!("shards {first}..{end}, from {}", dataset.describe_shard(*first))

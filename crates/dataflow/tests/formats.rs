@@ -20,9 +20,11 @@ use sheaf_dataset::query::local::{LocalOptions, LocalQueryRunner};
 use sheaf_dataset::query::{QueryProgress, QueryRequest, QueryRunner};
 use sheaf_errors::ErrorKind;
 use sheaf_formats::delta::commit::{DeltaWriteOptions, NewDataFile};
-use sheaf_formats::delta::{PartitionBuffer, write};
+use sheaf_formats::delta::write;
 use sheaf_formats::read_options;
 use sheaf_job::Job;
+use sheaf_output::files::{EncodedOutput, FileAssembler, FileDestination, FileLayout, FragmentTarget, FragmentWriter};
+use sheaf_output::staged_name;
 use sheaf_storage::error::DataError;
 use sheaf_table_spec::{TableFormat, TableSpec, WriteMode};
 use tokio::sync::watch;
@@ -441,19 +443,26 @@ async fn rows_are_added_to_the_partitions_of_a_delta_table() {
         .to_string();
     assert!(error.contains("partitioned by `name`, and the new rows have no such column"), "{error}");
     let layout = write::plan_layout(&folder.stores, &lake, rows.schema(), Vec::new()).await.unwrap();
+    let file_layout = FileLayout { delta: Some(layout.clone()), ..FileLayout::default() };
+    let target = FragmentTarget { directory: folder.location("fragments"), layout: file_layout.clone() };
+    let mut writer = FragmentWriter::new(&folder.stores, &target, rows.schema(), usize::MAX);
+    writer.push(&rows.slice(0, 7)).await.unwrap();
+    writer.push(&rows.slice(7, 23)).await.unwrap();
+    let output = EncodedOutput { layout: file_layout, fragments: writer.finish().await.unwrap() };
+    let assembler = FileAssembler::new(&folder.stores, &target.directory, &output);
     for (run, mode, count) in [
         ("a", WriteMode::Append, 30),
         ("a", WriteMode::Append, 30),
         ("b", WriteMode::Append, 60),
         ("c", WriteMode::Overwrite, 30),
     ] {
-        let (mut buffer, mut files) = (PartitionBuffer::new(&layout).unwrap(), Vec::new());
-        buffer.push(&rows.slice(0, 7)).unwrap();
-        buffer.push(&rows.slice(7, 23)).unwrap();
-        while let Some(file) = buffer.pop_file().unwrap() {
-            let path = format!("run-{run}/part-{}.parquet", files.len());
-            folder.stores.put_atomic(&format!("{lake}/{path}"), file.bytes).await.unwrap();
-            files.push(NewDataFile { path, rows: file.rows, description: file.description.unwrap() });
+        let destination = FileDestination::open(&folder.stores, &format!("{lake}/run-{run}"), None).unwrap();
+        let mut files = Vec::new();
+        for task in 0..assembler.task_count() {
+            let file = assembler.assemble(task, &destination).await.unwrap().remove(0);
+            let path = format!("run-{run}/{}", file.name);
+            fs::rename(folder.path("lake").join(staged_name(&path)), folder.path("lake").join(&path)).unwrap();
+            files.push(NewDataFile { path, rows: file.rows, description: file.delta.unwrap() });
         }
         let addition = DeltaWriteOptions { run: run.into(), writer: "test".into(), mode };
         write::commit_files(&folder.stores, &lake, addition, layout.clone(), files).await.unwrap();

@@ -36,7 +36,7 @@ use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::mpsc;
 
 pub use self::encoder::{BucketEncoder, BucketLayout, EncodedFile};
-pub use self::sorted::SortedRows;
+pub use self::sorted::{SortedRows, sort_by_hash_prefix};
 use crate::Dataset;
 use crate::loader::{CompiledPrepare, UnitLoader};
 use crate::ranking_groups::batch_group_ids;
@@ -330,8 +330,9 @@ pub fn sort_hashes(batch: &RecordBatch, key: &[String]) -> Result<Vec<u128>, Dat
 
 /// Returns a value that ascends with a row number from 1, and has the row's bucket in its top bits.
 fn row_number_to_hash(number: u64) -> u128 {
-    let bucket = (number.saturating_sub(1) >> ORDERED_ROW_BITS).min((1 << ORDERED_BUCKET_BITS) - 1);
-    (u128::from(bucket) << (u128::BITS - ORDERED_BUCKET_BITS)) | u128::from(number)
+    let bits = ORDERED_BUCKET_BITS + ORDERED_ROW_BITS;
+    let prefix = number.saturating_sub(1).min((1 << bits) - 1);
+    (u128::from(prefix) << (u128::BITS - bits)) | u128::from(number)
 }
 
 /// Builds the descriptor of a materialized dataset as its files are written.

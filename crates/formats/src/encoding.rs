@@ -1,20 +1,24 @@
 //! Parquet writer settings: compression and per-column encodings.
 
 use std::collections::HashSet;
+use std::hash::Hash;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float32Type, Float64Type, Int64Type, Schema};
 use parquet::basic::{Compression, Encoding};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 
 /// Number of leading values that are sampled to estimate a column's cardinality.
 const SAMPLE_SIZE: usize = 256;
+/// The same number for strings, which lose more without a dictionary.
+const STRING_SAMPLE_SIZE: usize = 2048;
 /// Average number of occurrences per value in a row group above which dictionary encoding is used.
 const MIN_REPEATS: usize = 4;
 
 /// Returns writer properties for row groups of about `group_rows` rows, based on `first_batch`.
 ///
-/// Uses Snappy, and dictionary encoding except for floats and 64-bit integers that rarely repeat. Dictionaries for
+/// Uses Snappy, and dictionary encoding except for numbers, timestamps and strings that rarely repeat. Dictionaries for
 /// those columns cost about a tenth of a job's time and make the file larger.
 pub fn writer_properties(first_batch: &RecordBatch, group_rows: usize) -> WriterPropertiesBuilder {
     let columns = first_batch.schema_ref().fields().iter().zip(first_batch.columns());
@@ -35,24 +39,37 @@ pub fn fast_writer_properties(columns: &Schema) -> WriterPropertiesBuilder {
     })
 }
 
-/// Returns whether a numeric column has too many distinct values for dictionary encoding.
+/// Returns whether a column has too many distinct values for dictionary encoding.
+fn is_high_cardinality(column: &ArrayRef, rows: usize) -> bool {
+    match column.data_type() {
+        DataType::Float64 => {
+            rarely_repeats(column.as_primitive::<Float64Type>().iter().flatten().take(SAMPLE_SIZE).map(f64::to_bits), rows)
+        }
+        DataType::Float32 => {
+            rarely_repeats(column.as_primitive::<Float32Type>().iter().flatten().take(SAMPLE_SIZE).map(f32::to_bits), rows)
+        }
+        DataType::Int64 => rarely_repeats(column.as_primitive::<Int64Type>().iter().flatten().take(SAMPLE_SIZE), rows),
+        // This cast changes only the type.
+        DataType::Timestamp(..) => cast(column, &DataType::Int64).is_ok_and(|ticks| is_high_cardinality(&ticks, rows)),
+        DataType::Utf8 => {
+            let strings = || column.as_string::<i32>().iter().flatten();
+            // The small sample is enough to recognize most categories.
+            rarely_repeats(strings().take(SAMPLE_SIZE), rows) && rarely_repeats(strings().take(STRING_SAMPLE_SIZE), rows)
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether the values of a sample occur at most [`MIN_REPEATS`] times in `rows` rows.
 ///
 /// A sample of `m` values from `d` distinct ones contains about `m² / 2d` repeats (the birthday problem).
-fn is_high_cardinality(column: &ArrayRef, rows: usize) -> bool {
-    let sample: Vec<u64> = match column.data_type() {
-        DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(SAMPLE_SIZE).map(f64::to_bits).collect(),
-        DataType::Float32 => {
-            column.as_primitive::<Float32Type>().iter().flatten().take(SAMPLE_SIZE).map(|x| x.to_bits().into()).collect()
-        }
-        DataType::Int64 => {
-            column.as_primitive::<Int64Type>().iter().flatten().take(SAMPLE_SIZE).map(i64::cast_unsigned).collect()
-        }
-        _ => return false,
-    };
-    let repeats = sample.len() - sample.iter().collect::<HashSet<_>>().len();
+fn rarely_repeats<T: Hash + Eq>(sample: impl Iterator<Item = T>, rows: usize) -> bool {
+    let sample: Vec<T> = sample.collect();
+    let size = sample.len();
+    let repeats = size - sample.into_iter().collect::<HashSet<T>>().len();
     // The last condition is `rows / d <= MIN_REPEATS`, with `d` estimated from the repeats. The estimate holds only for
     // a full sample with few repeats.
-    sample.len() == SAMPLE_SIZE && repeats <= SAMPLE_SIZE / 8 && repeats * rows <= MIN_REPEATS * SAMPLE_SIZE * SAMPLE_SIZE / 2
+    size >= SAMPLE_SIZE && repeats <= size / 8 && repeats * rows <= MIN_REPEATS * size * size / 2
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub fn parse_partition_segments(path: &str) -> Vec<(&str, Option<String>)> {
 }
 
 /// Returns the directory of a value, with a final slash. As in Spark, an empty string stands for null.
-pub(crate) fn format_partition_segment(name: &str, value: &str) -> String {
+pub fn format_partition_segment(name: &str, value: &str) -> String {
     let escape = |c: char| match c.is_ascii_control() || "\"#%'*/:=?\\{[]^".contains(c) {
         true => format!("%{:02X}", u32::from(c)),
         false => c.to_string(),

@@ -22,19 +22,25 @@ pub fn check_line_column(schema: &Schema, partition_by: &[String]) -> Result<(),
         .hint("build the line in `prepare`, for example with concat_ws"))
 }
 
-/// Returns a file with the first column of the batches. A null becomes an empty line.
-pub(crate) fn encode_lines(
-    options: &TextOutput,
-    batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>,
-) -> Result<Vec<u8>, ArrowError> {
-    let mut bytes = options.header.as_ref().map_or_else(Vec::new, |header| format!("{header}\n").into_bytes());
+/// Returns the start of a file, which is empty if it has no header.
+pub fn encode_header(options: &TextOutput) -> Result<Vec<u8>, ArrowError> {
+    options.header.as_ref().map_or(Ok(Vec::new()), |header| compress(options, format!("{header}\n").into_bytes()))
+}
+
+/// Returns the first column of the batches as bytes that can be appended to a file. A null becomes an empty line.
+pub fn encode_lines(options: &TextOutput, batches: &[RecordBatch]) -> Result<Vec<u8>, ArrowError> {
+    let mut bytes = Vec::new();
     for batch in batches {
-        let lines = cast(batch?.column(0), &DataType::Utf8)?;
+        let lines = cast(batch.column(0), &DataType::Utf8)?;
         for line in lines.as_string::<i32>() {
             bytes.extend_from_slice(line.unwrap_or_default().as_bytes());
             bytes.push(b'\n');
         }
     }
+    compress(options, bytes)
+}
+
+fn compress(options: &TextOutput, bytes: Vec<u8>) -> Result<Vec<u8>, ArrowError> {
     if !options.extension.ends_with(".gz") {
         return Ok(bytes);
     }

@@ -1,6 +1,6 @@
 //! Output commit protocols, which make the files that a job writes visible to readers.
 //!
-//! Workers stage the files, and the driver then commits them together. A *commit marker* ([`OutputMarker`]) records the
+//! Workers stage the [`files`], and the driver then commits them together. A *commit marker* ([`OutputMarker`]) records the
 //! files and their owner. Existing output is replaced only if the same job wrote it. In append mode it is retained.
 //!
 //! A *run* is a job together with its retries, and commits at most once. Each leader that works on a job makes its own
@@ -16,6 +16,7 @@ mod cleanup;
 mod contents;
 mod delta;
 mod directory;
+pub mod files;
 mod lease;
 mod lock;
 mod marker;
@@ -27,7 +28,7 @@ mod target;
 use arrow::datatypes::SchemaRef;
 use sheaf_errors::ExecutionError;
 use sheaf_formats::delta::DeltaLayout;
-use sheaf_formats::delta::write::is_table;
+use sheaf_formats::delta::write::{is_table, plan_layout};
 use sheaf_formats::hive_paths::check_partition_columns;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use sheaf_table_spec::{TableFormat, WriteMode};
@@ -134,6 +135,14 @@ impl OutputTarget {
             CommitProtocol::Delta => delta::check_columns(stores, self, columns, is_complete).await,
             CommitProtocol::Directory | CommitProtocol::Objects => Ok(()),
         }
+    }
+
+    /// Like [`OutputCommitter::plan_layout`], without creating anything.
+    pub async fn plan_layout(&self, stores: &StoreRegistry, schema: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
+        if !self.is_delta_table(stores).await? {
+            return Ok(None);
+        }
+        Ok(Some(plan_layout(stores, &self.canonical_location(stores)?, schema, self.partition_by.clone()).await?))
     }
 
     /// Starts writing. Fails if the location is not allowed, or if it would replace another owner's output.

@@ -215,7 +215,7 @@ async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed(
     let mut writer = ArrowWriter::try_new(std::fs::File::create(&file).unwrap(), rows.schema(), None).unwrap();
     writer.write(&rows).unwrap();
     let (footer, size) = (writer.close().unwrap(), file.metadata().unwrap().len());
-    let delta = Some(layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size).unwrap());
+    let delta = Some(layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size, &[]).unwrap());
     let staged = StagedFile { name: "part-00000.parquet".to_owned(), rows: 1, delta, upload: None };
     successor.commit(vec![staged.clone()]).await.unwrap();
     former.discard().await;
@@ -338,7 +338,7 @@ async fn a_successor_commits_the_files_of_a_decided_delta_version_once() {
     let mut writer = ArrowWriter::try_new(std::fs::File::create(&file).unwrap(), rows.schema(), None).unwrap();
     writer.write(&rows).unwrap();
     let (footer, size) = (writer.close().unwrap(), file.metadata().unwrap().len());
-    commit.files[0].delta = Some(layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size).unwrap());
+    commit.files[0].delta = Some(layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size, &[]).unwrap());
     commit.layout = Some(layout);
     let stored = serde_json::from_str(&serde_json::to_string(&commit).unwrap()).unwrap();
     assert!(table.resume_commit(&stores, stored, 3).await.unwrap().is_some());

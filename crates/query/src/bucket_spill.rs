@@ -1,13 +1,14 @@
 //! Groups the rows of a shard writer task by hash bucket, within the task's memory.
 //!
-//! Whenever the rows no longer fit, they are appended to a spill file, as one segment per bucket.
+//! Whenever the rows no longer fit, they are appended to a spill file, as one segment per bucket. Where a bucket has
+//! several sort groups, each of those counts as a bucket here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::{concat_batches, interleave_record_batch};
-use arrow::datatypes::{Schema, SchemaRef, UInt32Type};
+use arrow::datatypes::{SchemaRef, UInt64Type};
 use datafusion::common::Result;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::disk_manager::DiskManager;
@@ -15,6 +16,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::execution::spill_file::SpillFile;
 use sheaf_sql::spill_file::{SegmentWriter, SpillSegment};
 
+use super::bucket::to_sort_group;
 use super::external_sort::{MAX_SORT_BYTES, sort_bytes, spill_batch_rows};
 
 /// The average length at which runs of consecutive rows are cheaper to copy as slices than row by row.
@@ -23,7 +25,7 @@ const MIN_RUN_ROWS: usize = 64;
 /// The position of a row in memory: the index of its batch, and its row number.
 type RowPosition = (usize, usize);
 
-/// The rows of one bucket, in no particular order.
+/// The rows of one bucket, with the bucket column and in no particular order.
 pub(super) enum BucketRows {
     /// The rows can be sorted in memory.
     InMemory(RecordBatch),
@@ -33,7 +35,6 @@ pub(super) enum BucketRows {
 
 /// Buffers the rows of a task by bucket, spilling to disk when memory runs out.
 pub(super) struct BucketBuffer {
-    /// The columns, without the bucket.
     schema: SchemaRef,
     memory: MemoryReservation,
     /// The size of the task's memory pool in bytes.
@@ -56,8 +57,7 @@ pub(super) struct BucketBuffer {
 
 impl BucketBuffer {
     /// Creates an empty buffer for batches whose last column is the bucket.
-    pub(super) fn new(schema: &Schema, memory: MemoryReservation, budget: usize, disk: Arc<DiskManager>) -> Self {
-        let schema = Arc::new(Schema::new(schema.fields()[..schema.fields().len() - 1].to_vec()));
+    pub(super) fn new(schema: SchemaRef, memory: MemoryReservation, budget: usize, disk: Arc<DiskManager>) -> Self {
         let (positions, spilled) = (BTreeMap::new(), BTreeMap::new());
         Self {
             schema,
@@ -72,11 +72,6 @@ impl BucketBuffer {
             spilled,
             spilled_bytes: 0,
         }
-    }
-
-    /// Returns the columns of the rows, without the bucket.
-    pub(super) fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
     }
 
     /// Adds rows, and spills all rows if they no longer fit.
@@ -109,16 +104,15 @@ impl BucketBuffer {
                 return Ok(BucketRows::Spilled(self.spilled.remove(&bucket).unwrap_or_default()));
             }
         }
-        let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
         let mut batches = match self.positions.get(&bucket) {
             None => Vec::new(),
             Some(positions) => {
                 let runs = || positions.chunk_by(|a, b| (a.0, a.1 + 1) == *b);
                 if self.positions.len() == 1 || runs().count() * MIN_RUN_ROWS <= positions.len() {
-                    let slice = |run: &[RowPosition]| self.batches[run[0].0].slice(run[0].1, run.len()).project(&columns);
-                    runs().map(slice).collect::<Result<_, _>>()?
+                    let slice = |run: &[RowPosition]| self.batches[run[0].0].slice(run[0].1, run.len());
+                    runs().map(slice).collect()
                 } else {
-                    vec![interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), positions)?.project(&columns)?]
+                    vec![interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), positions)?]
                 }
             }
         };
@@ -152,11 +146,11 @@ impl BucketBuffer {
     fn positions_by_bucket(&self) -> BTreeMap<u32, Vec<RowPosition>> {
         let mut positions: BTreeMap<u32, Vec<RowPosition>> = BTreeMap::new();
         for (batch_index, batch) in self.batches.iter().enumerate() {
-            let buckets = batch.column(batch.num_columns() - 1).as_primitive::<UInt32Type>();
+            let buckets = batch.column(batch.num_columns() - 1).as_primitive::<UInt64Type>();
             let mut first_row = 0;
-            for same_bucket in buckets.values().chunk_by(|a, b| a == b) {
+            for same_bucket in buckets.values().chunk_by(|a, b| to_sort_group(*a) == to_sort_group(*b)) {
                 positions
-                    .entry(same_bucket[0])
+                    .entry(to_sort_group(same_bucket[0]))
                     .or_default()
                     .extend((first_row..first_row + same_bucket.len()).map(|row| (batch_index, row)));
                 first_row += same_bucket.len();
@@ -173,13 +167,12 @@ impl BucketBuffer {
         let file = self.file.take().map_or_else(|| self.disk.create_tmp_file("rows of buckets"), Ok)?;
         let positions = if self.positions.is_empty() { self.positions_by_bucket() } else { std::mem::take(&mut self.positions) };
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
-        let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
         let batch_rows = spill_batch_rows(self.budget, self.bytes, self.rows);
         for (bucket, positions) in positions {
             let mut writer = SegmentWriter::new(&file, &self.schema)?;
             // Gathering visits every batch, so it is done for several output batches at a time.
             for positions in positions.chunks(16 * batch_rows) {
-                writer.write(&interleave_record_batch(&batches, positions)?.project(&columns)?, batch_rows)?;
+                writer.write(&interleave_record_batch(&batches, positions)?, batch_rows)?;
             }
             self.spilled.entry(bucket).or_default().push(writer.finish()?);
         }
@@ -195,7 +188,7 @@ impl BucketBuffer {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use arrow::array::{ArrayRef, UInt32Array};
+    use arrow::array::{ArrayRef, UInt64Array};
     use arrow::ipc::reader::StreamReader;
     use arrow::ipc::writer::StreamWriter;
     use datafusion::execution::memory_pool::{GreedyMemoryPool, MemoryConsumer, MemoryPool};
@@ -206,7 +199,7 @@ mod tests {
     /// out-of-memory error.
     #[test]
     fn columns_that_share_a_buffer_are_counted_once() {
-        let column = |index: u32| (format!("c{index}"), Arc::new(UInt32Array::from(vec![index; 1000])) as ArrayRef);
+        let column = |index: u64| (format!("c{index}"), Arc::new(UInt64Array::from(vec![index << 32; 1000])) as ArrayRef);
         let rows = RecordBatch::try_from_iter((0..100).map(column)).unwrap();
         let mut writer = StreamWriter::try_new(Vec::new(), &rows.schema()).unwrap();
         writer.write(&rows).unwrap();
@@ -214,10 +207,10 @@ mod tests {
         let decoded = StreamReader::try_new(bytes.as_slice(), None).unwrap().next().unwrap().unwrap();
         let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(5 * bytes.len()));
         let disk = Arc::new(DiskManager::builder().build().unwrap());
-        let mut buffer = BucketBuffer::new(&rows.schema(), MemoryConsumer::new("rows").register(&pool), 5 * bytes.len(), disk);
+        let mut buffer = BucketBuffer::new(rows.schema(), MemoryConsumer::new("rows").register(&pool), 5 * bytes.len(), disk);
         buffer.add(decoded).unwrap();
         assert_eq!(buffer.buckets(), BTreeSet::from([99]));
         let BucketRows::InMemory(bucket_rows) = buffer.take_bucket(99).unwrap() else { panic!("the rows were spilled") };
-        assert_eq!(bucket_rows.columns(), &rows.columns()[..99]);
+        assert_eq!(bucket_rows.columns(), rows.columns());
     }
 }

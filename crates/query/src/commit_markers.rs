@@ -11,6 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
 use sheaf_errors::record_format::{self, RECORD_FORMAT_VERSION, VERSION_KEY};
+use sheaf_output::files::Fragment;
 use sheaf_storage::checksum::compute_checksum;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -24,10 +25,13 @@ const CONCURRENT_READS: usize = 16;
 pub(super) struct CommitMarker {
     /// The bucket number.
     pub(super) bucket: u32,
-    /// A hash of the bucket's rows, in hexadecimal.
+    /// A hash of the bucket's rows, or their size in an output, in hexadecimal.
     pub(super) digest: String,
     /// The bucket's files, in row order.
     pub(super) files: Vec<BucketFile>,
+    /// The bucket's fragments, in row order, if it is part of an output. It then has no other files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) fragments: Vec<Fragment>,
 }
 
 /// One Parquet file of a bucket.
@@ -77,7 +81,7 @@ impl CommitMarker {
 
     /// Returns the number of rows in the bucket.
     pub(super) fn rows(&self) -> u64 {
-        self.row_groups().sum()
+        self.row_groups().chain(self.fragments.iter().map(|fragment| fragment.rows)).sum()
     }
 
     /// Returns the number of rows in each row group, across all files.
@@ -110,7 +114,10 @@ impl CommitMarkerStore {
         }
         let existing = self.read(&location).await?;
         // Attempts with different memory may divide the same row groups into different files.
-        match existing.digest == marker.digest && existing.row_groups().eq(marker.row_groups()) {
+        match existing.digest == marker.digest
+            && existing.rows() == marker.rows()
+            && existing.row_groups().eq(marker.row_groups())
+        {
             true => Ok(()),
             false => {
                 let message =

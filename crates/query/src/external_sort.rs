@@ -42,7 +42,7 @@ pub(super) fn spill_batch_rows(budget: usize, bytes: usize, rows: usize) -> usiz
 
 /// The settings of an external sort.
 pub(super) struct ExternalSort {
-    /// The columns of the rows.
+    /// The columns of the rows. Any further columns of the input are dropped.
     pub(super) schema: SchemaRef,
     /// The columns that order the rows.
     pub(super) ordering: RowOrdering,
@@ -58,6 +58,7 @@ impl ExternalSort {
     /// It yields after each bounded piece of work, so that the task can be canceled.
     pub(super) async fn sort(&self, segments: &[SpillSegment]) -> Result<RunMerger> {
         let (bytes, rows) = segments.iter().fold((0, 0), |(bytes, rows), segment| (bytes + segment.bytes, rows + segment.rows));
+        tracing::info!(rows, "a bucket does not fit in its task's memory; sorting it on disk");
         let batch_rows = spill_batch_rows(self.budget, bytes, rows);
         let mut runs = self.sorted_runs(segments, batch_rows).await?;
         while runs.len() > FAN_IN {

@@ -39,6 +39,7 @@
 
 mod adhoc;
 mod bucket;
+mod bucket_output;
 mod bucket_spill;
 mod codec;
 mod commit_markers;
@@ -91,7 +92,7 @@ use crate::task_memory::MemoryMode;
 pub use crate::task_memory::QueryMemory;
 pub use executor::{ExecutorOptions, QueryExecutor};
 pub use explain::ExplainMode;
-pub use prepare::PrepareQueryOptions;
+pub use prepare::{PrepareQueryOptions, PreparedRows};
 pub use progress::{QueryProgressSnapshot, QueryProgressTracker, QueryStageProgress, StageState, TaskMetricSummary};
 pub use scheduler::{QueryScheduler, QuerySignal};
 pub use scheduler_auth::QueryWorker;

@@ -9,23 +9,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use datafusion::common::DataFusionError;
-use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_plan::repartition::RepartitionExec;
-use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
 use sheaf_dataset::Dataset;
 use sheaf_dataset::descriptor::DatasetSource;
 use sheaf_dataset::plan::{DatasetPlan, DistributedQuery};
 use sheaf_dataset::query::{QueryProgress, to_data_error};
 use sheaf_dataset::sink::{MaterializedDatasetBuilder, ORDERED_BUCKET_BITS, RowOrdering};
 use sheaf_errors::DiagnosticCode;
+use sheaf_output::files::{EncodedOutput, FragmentTarget};
+use sheaf_storage::checksum::compute_checksum;
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 
-use super::bucket::{BUCKET_COLUMN, BucketExec, BucketSpec};
+use super::bucket::{BucketSpec, shuffle_buckets};
+use super::bucket_output::BucketOutput;
 use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
 use super::shard_writer::{ShardWriterOptions, ShardsExec};
 use super::task_memory::MemoryMode;
@@ -39,6 +39,12 @@ const BUCKET_BYTES: u64 = 16 << 20;
 const MIN_BUCKETS: u64 = 8;
 /// Maximum number of buckets.
 const MAX_BUCKETS: u64 = 4096;
+/// The largest input of a single-task query whose output is one bucket, in bytes.
+const MAX_SINGLE_BUCKET_BYTES: usize = 4 << 20;
+/// The maximum number of bits of a partition's hash in a bucket number. Each halves the writers of a single partition.
+const MAX_PARTITION_BITS: u32 = 4;
+/// The maximum number of rows of an output that are encoded at a time. It bounds the memory for long strings.
+const OUTPUT_BATCH_ROWS: usize = 2048;
 /// The number of files that are pinned concurrently.
 const CONCURRENT_PINS: usize = 16;
 
@@ -54,10 +60,32 @@ pub struct PrepareQueryOptions {
     /// The size of the result in bytes, if it is known. It replaces the size of the input in choosing the number of buckets, and
     /// must be the same in every attempt.
     pub result_bytes: Option<u64>,
+    /// The output whose fragments are written in place of shards.
+    pub output: Option<FragmentTarget>,
+}
+
+/// The rows of a job's query. In a journal, shards are a plain dataset.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum PreparedRows {
+    /// The fragments of an output.
+    Encoded(Box<EncodedOutput>),
+    /// The dataset that reads the shards.
+    Shards(Box<Dataset>),
+}
+
+impl PreparedRows {
+    /// Returns the number of rows.
+    pub fn rows(&self) -> u64 {
+        match self {
+            Self::Encoded(output) => output.rows(),
+            Self::Shards(dataset) => dataset.rows(),
+        }
+    }
 }
 
 impl DistributedQueryRunner {
-    /// Runs a planned query, writes its rows, and returns the dataset that reads them.
+    /// Runs a planned query, and writes its rows.
     ///
     /// If there is no worker, it waits for one and meanwhile calls `report` with zero tasks.
     pub async fn prepare(
@@ -65,7 +93,7 @@ impl DistributedQueryRunner {
         dataset_plan: &DatasetPlan,
         options: &PrepareQueryOptions,
         mut report: impl FnMut(QueryProgress) + Send,
-    ) -> Result<Dataset, DataError> {
+    ) -> Result<PreparedRows, DataError> {
         self.prepare_boxed(dataset_plan, options, &mut report).await
     }
 
@@ -77,18 +105,20 @@ impl DistributedQueryRunner {
         dataset_plan: &'a DatasetPlan,
         options: &'a PrepareQueryOptions,
         report: &'a mut (dyn FnMut(QueryProgress) + Send),
-    ) -> BoxFuture<'a, Result<Dataset, DataError>> {
+    ) -> BoxFuture<'a, Result<PreparedRows, DataError>> {
         let mut report = move |progress: QueryProgress| report(progress);
         Box::pin(async move {
             let query =
                 dataset_plan.distributed_query.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
+            let (buckets, writer) = plan_writer(&dataset_plan.dataset, query, options)?;
             // Try a single task first, unless the caller has set the number of partitions.
             if let (Some(single_task), None) = (query.single_task(), options.partitions)
-                && let Some(dataset) = self.run_single_task((dataset_plan, single_task), &options.output_dir, &mut report).await?
+                && let Some(dataset) =
+                    self.run_single_task((dataset_plan, single_task), buckets.clone(), writer.clone(), &mut report).await?
             {
                 return Ok(dataset);
             }
-            let markers = CommitMarkerStore::new(&self.execution.stores, &options.output_dir);
+            let markers = CommitMarkerStore::new(&self.execution.stores, &writer.output_dir);
             // The query restarts from scratch at most once, if a commit marker is corrupt or the row counts do not add
             // up.
             let (mut may_restart, mut mode) = (true, self.initial_mode);
@@ -102,7 +132,14 @@ impl DistributedQueryRunner {
                     result => result?,
                 };
                 let written_rows = match self
-                    .write_missing_buckets((dataset_plan, query), options, &previous_markers, mode, &mut report)
+                    .write_missing_buckets(
+                        (dataset_plan, query),
+                        options,
+                        (&buckets, &writer),
+                        &previous_markers,
+                        mode,
+                        &mut report,
+                    )
                     .await
                 {
                     Ok(written_rows) => written_rows,
@@ -115,7 +152,7 @@ impl DistributedQueryRunner {
                 let rows = |markers: &[CommitMarker]| markers.iter().map(CommitMarker::rows).sum::<u64>();
                 // The committed rows must equal those committed earlier plus those shuffled to the writers in this run.
                 if rows(&all_markers) == rows(&previous_markers) + written_rows {
-                    let dataset = self.dataset_from_markers(&dataset_plan.dataset, &options.output_dir, &all_markers).await?;
+                    let dataset = self.collect_buckets(&dataset_plan.dataset, &writer, &all_markers).await?;
                     self.execution.stores.delete_directory(&options.replica_dir).await?;
                     return Ok(dataset);
                 }
@@ -157,6 +194,7 @@ impl DistributedQueryRunner {
         &self,
         (dataset_plan, distributed_query): (&DatasetPlan, &DistributedQuery),
         options: &PrepareQueryOptions,
+        (buckets, writer): (&BucketSpec, &ShardWriterOptions),
         committed: &[CommitMarker],
         mode: MemoryMode,
         report: &mut (impl FnMut(QueryProgress) + Send),
@@ -174,8 +212,9 @@ impl DistributedQueryRunner {
             }
             tuning.partitions = required_partitions;
         };
-        let plan = plan_shard_writer(physical, (&dataset_plan.dataset, distributed_query), options, committed, tuning.partitions)
-            .map_err(|e| to_data_error(&e))?;
+        let buckets = BucketSpec { committed: committed.iter().map(|marker| marker.bucket).collect(), ..buckets.clone() };
+        let shuffled = shuffle_buckets(physical, buckets, tuning.partitions).map_err(|e| to_data_error(&e))?;
+        let plan = Arc::new(ShardsExec::new(shuffled, writer.clone()));
         let mut query = self.scheduler.submit("prepare", context, plan, &self.tracker).await?;
         query.wait(report).await?;
         query.final_stage_input_rows().await
@@ -197,14 +236,18 @@ impl DistributedQueryRunner {
         }
     }
 
-    /// Pins the files of the committed buckets and returns them as a dataset.
-    pub(super) async fn dataset_from_markers(
+    /// Returns the rows of the committed buckets. The files of shards are pinned.
+    pub(super) async fn collect_buckets(
         &self,
         source: &Dataset,
-        output_dir: &str,
+        writer: &ShardWriterOptions,
         markers: &[CommitMarker],
-    ) -> Result<Dataset, DataError> {
-        let mut builder = MaterializedDatasetBuilder::new(source, output_dir);
+    ) -> Result<PreparedRows, DataError> {
+        if let Some(output) = &writer.output {
+            let fragments = markers.iter().flat_map(|marker| marker.fragments.clone()).collect();
+            return Ok(PreparedRows::Encoded(Box::new(EncodedOutput { layout: output.target.layout.clone(), fragments })));
+        }
+        let mut builder = MaterializedDatasetBuilder::new(source, &writer.output_dir);
         let mut pins = Vec::new();
         for file in markers.iter().flat_map(|marker| &marker.files) {
             pins.push(self.pin_file(builder.location(&self.execution.stores, &file.name)?, file));
@@ -214,7 +257,7 @@ impl DistributedQueryRunner {
             builder.push_file(pinned, &file.row_groups);
         }
         builder.dataset.check_shards()?;
-        Ok(builder.dataset)
+        Ok(PreparedRows::Shards(Box::new(builder.dataset)))
     }
 
     /// Pins a written file, and checks its size against the commit marker.
@@ -242,7 +285,7 @@ fn input_file_bytes(dataset: &Dataset) -> u64 {
 }
 
 /// Returns the number of hash bits that form the bucket number. It depends only on the size of the input files.
-pub(super) fn dataset_bucket_bits(dataset: &Dataset) -> u32 {
+fn dataset_bucket_bits(dataset: &Dataset) -> u32 {
     let DatasetSource::Query(_) = &dataset.source else { return 0 };
     bucket_bits(input_file_bytes(dataset), MIN_BUCKETS)
 }
@@ -252,31 +295,45 @@ fn bucket_bits(bytes: u64, min_buckets: u64) -> u32 {
     bytes.div_ceil(BUCKET_BYTES).clamp(min_buckets, MAX_BUCKETS).next_power_of_two().trailing_zeros()
 }
 
-/// Extends the plan `input` with bucketing, a shuffle by bucket, and the shard writer.
-fn plan_shard_writer(
-    input: Arc<dyn ExecutionPlan>,
-    (dataset, query): (&Dataset, &DistributedQuery),
+/// Plans the buckets and their writer, neither of which depends on the cluster.
+fn plan_writer(
+    dataset: &Dataset,
+    query: &DistributedQuery,
     options: &PrepareQueryOptions,
-    committed: &[CommitMarker],
-    partitions: usize,
-) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+) -> Result<(BucketSpec, ShardWriterOptions), DataError> {
     let bits = options.result_bytes.map_or_else(|| dataset_bucket_bits(dataset), |bytes| bucket_bits(bytes, 1));
     let (ordering, bits) = if query.is_ordered {
         (RowOrdering::by_row_number(), ORDERED_BUCKET_BITS)
     } else {
         (RowOrdering::for_dataset(dataset), bits)
     };
-    let buckets =
-        BucketSpec { ordering: ordering.clone(), bits, committed: committed.iter().map(|marker| marker.bucket).collect() };
-    let bucketed: Arc<dyn ExecutionPlan> = Arc::new(BucketExec::try_new(input, buckets)?);
-    let bucket = Column::new_with_schema(BUCKET_COLUMN, &bucketed.schema())?;
-    let partitioning = Partitioning::Hash(vec![Arc::new(bucket)], partitions.min(1 << bits));
-    let shuffled = Arc::new(RepartitionExec::try_new(bucketed, partitioning)?);
-    let writer_options = ShardWriterOptions {
+    let mut buckets = BucketSpec { ordering: ordering.clone(), bits, ..BucketSpec::default() };
+    let writer = ShardWriterOptions {
         output_dir: options.output_dir.clone(),
         ordering,
         shard_rows: dataset.shard_rows,
         single_task_bucket_bits: None,
+        output: None,
     };
-    Ok(Arc::new(ShardsExec::new(shuffled, writer_options)))
+    let Some(target) = &options.output else { return Ok((buckets, writer)) };
+
+    if query.single_task().is_some_and(|task| task.bytes <= MAX_SINGLE_BUCKET_BYTES) {
+        buckets.bits = 0;
+    }
+    buckets.partition_by = target.layout.partition_columns().to_vec();
+    buckets.partition_by.retain(|name| dataset.columns.iter().any(|column| column.name == *name));
+    if !buckets.partition_by.is_empty() && !query.is_ordered {
+        buckets.partition_bits = buckets.bits.saturating_sub(1).min(MAX_PARTITION_BITS);
+    }
+    let output = BucketOutput {
+        target: target.clone(),
+        columns: dataset.columns.clone(),
+        partition_bits: buckets.partition_bits,
+        batch_rows: OUTPUT_BATCH_ROWS.min(dataset.shard_rows as usize),
+    };
+
+    // A resumed job must not find the markers of shards, or of the earlier layout of a Delta table.
+    let identity = serde_json::to_vec(&(&buckets, &target.layout)).map_err(|e| DataError::internal("prepare", e))?;
+    let output_dir = format!("{}/output-{:08x}", options.output_dir, compute_checksum("output", &identity));
+    Ok((buckets, ShardWriterOptions { output_dir, output: Some(Box::new(output)), ..writer }))
 }

@@ -1,11 +1,13 @@
 //! The shard writer: the final operator of a job's query, which stores the result as Parquet files.
 //!
 //! Each input row carries its *bucket*, the top bits of its hash. The writer sorts each bucket into *canonical order*
-//! (by that hash, so that the order does not depend on the cluster) and writes it as one or more files.
+//! (by that hash, so that the order does not depend on the cluster) and writes it as one or more files. For a job that
+//! only writes, these are the fragments of its output (see the `bucket_output` module).
 //!
 //! A bucket is committed by its commit marker, which is written after its files. File names contain a hash of the
 //! content, so a repeated or abandoned attempt cannot change a committed bucket.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -27,6 +29,7 @@ use sheaf_sql::unary::unknown_partitioning;
 use sheaf_storage::stores::StoreRegistry;
 
 use super::bucket::external_error;
+use super::bucket_output::BucketOutput;
 use super::bucket_spill::{BucketBuffer, BucketRows};
 use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
 use super::external_sort::{ExternalSort, MAX_SORT_BYTES, RunMerger};
@@ -35,7 +38,7 @@ use super::external_sort::{ExternalSort, MAX_SORT_BYTES, RunMerger};
 const MAX_FILE_BYTES: usize = 256 << 20;
 
 /// The configuration of the shard writer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ShardWriterOptions {
     /// The store directory for the job's prepared rows.
@@ -51,6 +54,8 @@ pub(super) struct ShardWriterOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "whole")]
     pub(super) single_task_bucket_bits: Option<u32>,
+    /// The output that is written in place of shards.
+    pub(super) output: Option<Box<BucketOutput>>,
 }
 
 /// An operator that writes buckets, and outputs one row for each bucket that it wrote.
@@ -89,7 +94,8 @@ fn output_schema() -> SchemaRef {
 
 impl DisplayAs for ShardsExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ShardsExec: area={}", self.options.output_dir)
+        let files = if self.options.output.is_some() { "output" } else { "shards" };
+        write!(f, "ShardsExec: files={files}, area={}", self.options.output_dir)
     }
 }
 
@@ -137,19 +143,28 @@ impl PartitionWriter {
             MemoryLimit::Infinite | MemoryLimit::Unknown => MAX_SORT_BYTES,
         };
         let disk = Arc::clone(&context.runtime_env().disk_manager);
-        let mut buffer = BucketBuffer::new(&input.schema(), memory, budget, Arc::clone(&disk));
+        let schema = Arc::new(Schema::new(input.schema().fields()[..input.schema().fields().len() - 1].to_vec()));
+        let mut buffer = BucketBuffer::new(input.schema(), memory, budget, Arc::clone(&disk));
         while let Some(batch) = input.next().await {
             buffer.add(batch?)?;
         }
         // An exhausted input may still hold memory.
         drop(input);
-        let sort = ExternalSort { schema: buffer.schema(), ordering: options.ordering.clone(), budget, disk };
+        let sort = ExternalSort { schema, ordering: options.ordering.clone(), budget, disk };
         let (mut buckets, mut rows) = (Vec::new(), Vec::new());
-        for bucket in buffer.buckets() {
+        let partition_bits = options.output.as_ref().map_or(0, |output| output.partition_bits);
+        let mut groups_by_bucket: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+        for group in buffer.buckets() {
+            groups_by_bucket.entry(group >> partition_bits).or_default().push(group);
+        }
+        for (bucket, groups) in groups_by_bucket {
             if committed.contains(&bucket) {
                 continue;
             }
-            let marker = write_bucket(&stores, &options, &sort, bucket, buffer.take_bucket(bucket)?).await?;
+            let marker = match &options.output {
+                Some(output) => output.write(&stores, &sort, &mut buffer, &groups).await?,
+                None => write_bucket(&stores, &options, &sort, bucket, buffer.take_bucket(bucket)?).await?,
+            };
             markers.commit(&marker).await.map_err(external_error)?;
             buckets.push(bucket);
             rows.push(marker.rows());
@@ -169,7 +184,8 @@ async fn write_bucket(
 ) -> Result<CommitMarker> {
     // A bucket in memory is sorted at once. A spilled one arrives in pieces from the merger of an external sort.
     let (row_count, mut next_rows, mut merger) = match rows {
-        BucketRows::InMemory(batch) => {
+        BucketRows::InMemory(mut batch) => {
+            batch.remove_column(batch.num_columns() - 1);
             (batch.num_rows(), Some(SortedRows::sort(batch, &options.ordering).map_err(external_error)?), None)
         }
         // If a query was wrongly estimated to be small, the distributed plan is faster than an external sort in one
@@ -179,7 +195,6 @@ async fn write_bucket(
         }
         BucketRows::Spilled(segments) => {
             let row_count: usize = segments.iter().map(|segment| segment.rows).sum();
-            tracing::info!(bucket, rows = row_count, "a bucket does not fit in its task's memory; sorting it on disk");
             let mut merger = sort.sort(&segments).await?;
             (row_count, merger.next_rows()?, Some(merger))
         }
@@ -203,5 +218,10 @@ async fn write_bucket(
         tokio::task::yield_now().await;
         next_rows = merger.as_mut().map_or(Ok(None), RunMerger::next_rows)?;
     }
-    Ok(CommitMarker { bucket, digest: format!("{:032x}", encoder.finish().map_err(external_error)?), files })
+    Ok(CommitMarker {
+        bucket,
+        digest: format!("{:032x}", encoder.finish().map_err(external_error)?),
+        files,
+        fragments: Vec::new(),
+    })
 }

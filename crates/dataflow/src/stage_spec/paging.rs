@@ -110,7 +110,6 @@ impl StageSpecification {
             | StageSpecification::HashRows { dataset }
             | StageSpecification::Materialize { dataset, .. }
             | StageSpecification::Algorithm { dataset, .. }
-            | StageSpecification::CheckTimestamps { dataset, .. }
             | StageSpecification::Write { dataset, .. } => Some(dataset),
             _ => None,
         }
@@ -122,7 +121,6 @@ impl StageSpecification {
             | StageSpecification::HashRows { dataset }
             | StageSpecification::Materialize { dataset, .. }
             | StageSpecification::Algorithm { dataset, .. }
-            | StageSpecification::CheckTimestamps { dataset, .. }
             | StageSpecification::Write { dataset, .. } => Some(dataset),
             _ => None,
         }

@@ -19,10 +19,10 @@ impl DatasetPlan {
     /// Returns this row-wise plan as a query for the query engine, and the estimated size of its result in bytes.
     ///
     /// `counted_dataset` is the dataset with the row counts of its filter. Returns `None` if the table is not Parquet
-    /// or is small enough for one task.
-    pub fn as_distributed_filter(&self, counted_dataset: &Dataset) -> Option<(Self, u64)> {
+    /// or is small enough for one task, which can write only shards.
+    pub fn as_distributed_filter(&self, counted_dataset: &Dataset, writes_output: bool) -> Option<(Self, u64)> {
         let file_bytes = counted_dataset.files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
-        if counted_dataset.source != DatasetSource::Parquet || file_bytes <= MAX_SINGLE_TASK_BYTES {
+        if counted_dataset.source != DatasetSource::Parquet || (file_bytes <= MAX_SINGLE_TASK_BYTES && !writes_output) {
             return None;
         }
         let table = QueryTable {

@@ -32,16 +32,7 @@ impl SortedRows {
     pub fn sort(batch: RecordBatch, ordering: &RowOrdering) -> Result<Self, DataError> {
         // `from_sorted` only computes the hashes, so it also works on unsorted rows.
         let unsorted = Self::from_sorted(batch, ordering)?;
-        let rows = u32::try_from(unsorted.num_rows()).map_err(|_| sink_error("cannot sort more than 2^32 rows in memory"))?;
-        // The top 32 bits of the hash and the row number fit one integer. Only ties need the full comparison.
-        let packed = |(hash, row): (&u128, u32)| ((hash >> 96) as u64) << 32 | u64::from(row);
-        let mut sort_indices: Vec<u64> = unsorted.bucket_hashes.iter().zip(0..rows).map(packed).collect();
-        sort_indices.sort_unstable();
-        let mut comparator = RowComparator::new(std::slice::from_ref(&unsorted))?;
-        for ties in sort_indices.chunk_by_mut(|a, b| a >> 32 == b >> 32).filter(|ties| ties.len() > 1) {
-            ties.sort_by(|a, b| comparator.compare((0, *a as u32 as usize), (0, *b as u32 as usize)));
-        }
-        let sort_indices = UInt32Array::from_iter_values(sort_indices.into_iter().map(|packed| packed as u32));
+        let sort_indices = unsorted.find_order()?;
         let reorder =
             |hashes: &[u128]| sort_indices.values().iter().map(|row| hashes[*row as usize]).collect::<ScalarBuffer<u128>>();
         let sorted_hashes = reorder(&unsorted.sort_hashes);
@@ -52,6 +43,20 @@ impl SortedRows {
             bucket_hashes,
             sort_hashes: sorted_hashes,
         })
+    }
+
+    /// Returns the row numbers of unsorted rows in canonical order.
+    fn find_order(&self) -> Result<UInt32Array, DataError> {
+        // The bits that all hashes share, such as those of their bucket, would only cause ties.
+        let differences = self.bucket_hashes.iter().fold(1_u128, |bits, hash| bits | (hash ^ self.bucket_hashes[0]));
+        let shared_bits = differences.leading_zeros();
+        let mut keys = sort_prefixes(self.bucket_hashes.iter().map(|hash| ((hash << shared_bits) >> 96) as u32))?;
+
+        let mut comparator = RowComparator::new(std::slice::from_ref(self))?;
+        for ties in find_ties(&mut keys) {
+            ties.sort_by(|a, b| comparator.compare((0, *a as u32 as usize), (0, *b as u32 as usize)));
+        }
+        Ok(to_row_numbers(&keys))
     }
 
     /// Computes the hashes of rows that are in canonical order already.
@@ -119,6 +124,37 @@ impl SortedRows {
             sort_hashes: self.sort_hashes.iter().chain(other.sort_hashes.iter()).copied().collect(),
         })
     }
+}
+
+/// Sorts rows into canonical order, and hashes only those that tie in the low 32 bits of their `prefixes`. These bits must
+/// never descend in that order.
+pub fn sort_by_hash_prefix(batch: &RecordBatch, prefixes: &[u64], ordering: &RowOrdering) -> Result<RecordBatch, DataError> {
+    let mut keys = sort_prefixes(prefixes.iter().map(|prefix| *prefix as u32))?;
+
+    // The tied rows of all prefixes are sorted together, and then take each other's places.
+    let tied_keys: Vec<u64> = find_ties(&mut keys).flatten().map(|key| *key).collect();
+    let tied_rows = take_record_batch(batch, &to_row_numbers(&tied_keys)).map_err(sink_error)?;
+    let order = SortedRows::from_sorted(tied_rows, ordering)?.find_order()?;
+    for (key, index) in find_ties(&mut keys).flatten().zip(order.values().iter()) {
+        *key = tied_keys[*index as usize];
+    }
+    take_record_batch(batch, &to_row_numbers(&keys)).map_err(sink_error)
+}
+
+/// Returns ascending keys, each of which has a prefix in its high half and the row's number in its low half.
+fn sort_prefixes(prefixes: impl ExactSizeIterator<Item = u32>) -> Result<Vec<u64>, DataError> {
+    let rows = u32::try_from(prefixes.len()).map_err(|_| sink_error("cannot sort more than 2^32 rows in memory"))?;
+    let mut keys: Vec<u64> = prefixes.zip(0..rows).map(|(prefix, row)| (u64::from(prefix) << 32) | u64::from(row)).collect();
+    keys.sort_unstable();
+    Ok(keys)
+}
+
+fn find_ties(keys: &mut [u64]) -> impl Iterator<Item = &mut [u64]> {
+    keys.chunk_by_mut(|a, b| a >> 32 == b >> 32).filter(|ties| ties.len() > 1)
+}
+
+fn to_row_numbers(keys: &[u64]) -> UInt32Array {
+    UInt32Array::from_iter_values(keys.iter().map(|key| *key as u32))
 }
 
 /// Compares rows of several batches, each named by the index of its batch and its row number.

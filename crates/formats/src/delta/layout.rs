@@ -82,8 +82,13 @@ impl DeltaLayout {
         self.mapping == ColumnMappingMode::None && !self.has_defaults
     }
 
+    /// Returns the logical names of the partition columns.
+    pub fn partition_columns(&self) -> &[String] {
+        &self.partition_columns
+    }
+
     /// Returns the physical names of the partition columns.
-    pub(super) fn physical_partition_columns(&self) -> Vec<String> {
+    pub fn physical_partition_columns(&self) -> Vec<String> {
         let columns = self.partition_columns.iter().filter_map(|name| self.schema.field(name));
         columns.map(|column| column.physical_name(self.mapping).to_owned()).collect()
     }

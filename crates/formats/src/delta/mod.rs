@@ -2,8 +2,8 @@
 //! and the commits.
 //!
 //! Reading: `log` lists the active files, `skipping` prunes them by statistics, `mapping` identifies their columns, and
-//! `rewrite` applies deletion vectors and column mapping. Writing: [`write`] checks the table and commits, `layout`
-//! converts the rows, and `partitioning` splits them by partition.
+//! `rewrite` applies deletion vectors and column mapping. Writing: [`write`] checks the table and commits, and `layout`
+//! converts the rows.
 
 mod cast;
 mod checkpoint;
@@ -14,7 +14,6 @@ mod layout;
 mod log;
 mod mapping;
 mod nested_mapping;
-mod partitioning;
 mod rewrite;
 mod skipping;
 mod statistics;
@@ -30,7 +29,6 @@ use engine::KernelEngine;
 pub use layout::DeltaLayout;
 pub use log::{DeltaColumn, DeltaDataFile, DeltaTableState};
 pub(crate) use mapping::ColumnMapper;
-pub use partitioning::{PartitionBuffer, PartitionFile};
 pub(crate) use rewrite::{check_deletion_vector, describe_file, rewrite_to_ipc};
 pub use skipping::LogStatistics;
 pub use statistics::{FileDescription, NanColumns};

@@ -22,10 +22,15 @@ use crate::delta::layout::PartitionValues;
 ///
 /// Parquet bounds ignore NaN, but Spark and Sheaf order it above every number. A reader that trusted such bounds would skip rows
 /// that match, so these columns get no bounds in the log.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct NanColumns(BTreeSet<String>);
 
 impl NanColumns {
+    /// Adds the columns of other rows.
+    pub fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
     /// Records the columns of a batch that contain NaN.
     pub fn observe(&mut self, rows: &RecordBatch) {
         for (field, values) in rows.schema_ref().fields().iter().zip(rows.columns()) {
@@ -51,16 +56,19 @@ pub struct FileDescription {
 }
 
 impl DeltaLayout {
-    /// Describes a data file of `size` bytes that has just been written. The description has no partition values.
+    /// Describes a data file of `size` bytes that has just been written. An empty value in `partition` stands for null.
     pub fn describe_file(
         &self,
         schema: &Schema,
         footer: &ParquetMetaData,
         nan_columns: &NanColumns,
         size: u64,
+        partition: &[String],
     ) -> Result<FileDescription, ParquetError> {
         let statistics = to_json(schema, footer, nan_columns, &self.indexed_columns)?;
-        Ok(FileDescription { partition_values: PartitionValues::new(), size, statistics })
+        let values = partition.iter().map(|text| (!text.is_empty()).then(|| text.clone()));
+        let partition_values = self.physical_partition_columns().into_iter().zip(values).collect();
+        Ok(FileDescription { partition_values, size, statistics })
     }
 }
 

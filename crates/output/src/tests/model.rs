@@ -164,7 +164,7 @@ impl CommitWorkload {
             let (footer, size) = (writer.close().unwrap(), file.as_file().metadata().unwrap().len());
             let delta = layout
                 .as_ref()
-                .map(|layout| layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size).unwrap());
+                .map(|layout| layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size, &[]).unwrap());
             let upload = match output.upload_prefix() {
                 Some(prefix) => Some(stage_upload(stores, (&staging, &prefix), &name, file.path()).await?),
                 None => {

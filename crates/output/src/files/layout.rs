@@ -1,0 +1,36 @@
+//! The layout of an output's files: their format, partitions and names.
+
+use serde::{Deserialize, Serialize};
+use sheaf_formats::delta::DeltaLayout;
+use sheaf_formats::hive_paths::format_partition_segment;
+use sheaf_table_spec::TextOutput;
+
+/// The values of a partition's columns. An empty string stands for null, as in the Delta protocol.
+pub(super) type PartitionValues = Vec<String>;
+
+/// The format and the partitioning of an output's files.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct FileLayout {
+    /// The columns of the Hive-style directories. A Delta table has its own partitioning instead.
+    pub partition_by: Vec<String>,
+    /// The format of text files. Without it, the files are Parquet.
+    pub text: Option<TextOutput>,
+    /// The layout of the Delta table that the files belong to.
+    pub delta: Option<DeltaLayout>,
+    /// Whether nanosecond timestamps become microseconds, provided that no value loses precision.
+    pub narrows_timestamps: bool,
+}
+
+impl FileLayout {
+    /// Returns the names of the partition columns. The rows may lack one that has a default in its Delta table.
+    pub fn partition_columns(&self) -> &[String] {
+        self.delta.as_ref().map_or(self.partition_by.as_slice(), DeltaLayout::partition_columns)
+    }
+
+    /// Returns the path of a partition's file. A Delta table has no directories for its partitions.
+    pub(super) fn file_path(&self, partition: &[String], stem: &str) -> String {
+        let segments = self.partition_by.iter().zip(partition).filter(|_| self.delta.is_none());
+        let directories: String = segments.map(|(name, value)| format_partition_segment(name, value)).collect();
+        format!("{directories}{stem}.{}", self.text.as_ref().map_or("parquet", |text| text.extension.as_str()))
+    }
+}

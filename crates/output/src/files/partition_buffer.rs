@@ -1,0 +1,138 @@
+//! Partitioned writes: groups buffered rows by their partition, and keeps their order within it.
+//!
+//! The rows are encoded one partition at a time, so the memory does not depend on the number of partitions.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use arrow::compute::{cast, interleave_record_batch};
+use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
+use arrow::row::{RowConverter, SortField};
+use sheaf_formats::batches::BATCH_ROWS;
+
+use super::layout::PartitionValues;
+
+/// The average length at which runs of consecutive rows are cheaper to encode as slices than to copy.
+const MIN_RUN_ROWS: usize = 1024;
+
+/// The position of a row: the index of its batch, and its row number.
+type RowPosition = (u32, u32);
+
+/// Rows that are grouped by partition.
+#[derive(Default)]
+pub(super) struct PartitionBuffer {
+    batches: Vec<RecordBatch>,
+    /// The rows of each partition.
+    positions: Vec<Vec<RowPosition>>,
+    /// The index of each partition in `positions`.
+    by_values: BTreeMap<PartitionValues, usize>,
+    /// The same indexes by Arrow's row format, in which null and the empty string are two keys.
+    by_key: HashMap<Box<[u8]>, usize>,
+    pub(super) rows: usize,
+    /// The size of the values and their positions.
+    pub(super) bytes: usize,
+}
+
+impl PartitionBuffer {
+    /// Adds rows, with the values of their partition columns.
+    pub(super) fn push(&mut self, batch: RecordBatch, partition_columns: &[ArrayRef]) -> Result<(), ArrowError> {
+        let batch_index = self.batches.len() as u32;
+        if partition_columns.is_empty() {
+            let partition = self.find_partition(&[], 0)?;
+            self.positions[partition].extend((0..batch.num_rows() as u32).map(|row| (batch_index, row)));
+        } else {
+            let fields = partition_columns.iter().map(|column| SortField::new(column.data_type().clone())).collect();
+            let keys = RowConverter::new(fields)?.convert_columns(partition_columns)?;
+            let mut partition = 0;
+            for (row, key) in keys.iter().enumerate() {
+                if row == 0 || key != keys.row(row - 1) {
+                    if let Some(known) = self.by_key.get(key.data()) {
+                        partition = *known;
+                    } else {
+                        partition = self.find_partition(partition_columns, row)?;
+                        self.by_key.insert(key.data().into(), partition);
+                    }
+                }
+                self.positions[partition].push((batch_index, row as u32));
+            }
+        }
+
+        self.rows += batch.num_rows();
+        self.bytes += measure_rows(&batch) + batch.num_rows() * size_of::<RowPosition>();
+        self.batches.push(batch);
+        Ok(())
+    }
+
+    /// Returns the index of a row's partition, which is added if it is new.
+    fn find_partition(&mut self, columns: &[ArrayRef], row: usize) -> Result<usize, ArrowError> {
+        let mut values = PartitionValues::new();
+        for column in columns {
+            let text = cast(&column.slice(row, 1), &DataType::Utf8)?;
+            values.push(text.as_string::<i32>().iter().flatten().collect());
+        }
+        let index = *self.by_values.entry(values).or_insert(self.positions.len());
+        self.positions.resize_with(self.by_values.len(), Vec::new);
+        Ok(index)
+    }
+
+    /// Removes the first partition, and returns the positions of its rows.
+    pub(super) fn pop_partition(&mut self) -> Option<(PartitionValues, Vec<RowPosition>)> {
+        let (values, index) = self.by_values.pop_first()?;
+        Some((values, std::mem::take(&mut self.positions[index])))
+    }
+
+    /// Returns the rows at these positions.
+    pub(super) fn gather(&self, positions: &[RowPosition]) -> Result<Vec<RecordBatch>, ArrowError> {
+        let runs = || positions.chunk_by(|a, b| (a.0, a.1 + 1) == *b);
+        if self.positions.len() == 1 || runs().nth(positions.len() / MIN_RUN_ROWS).is_none() {
+            return Ok(runs().map(|run| self.batches[run[0].0 as usize].slice(run[0].1 as usize, run.len())).collect());
+        }
+
+        let batches: Vec<&RecordBatch> = self.batches.iter().collect();
+        let copy = |positions: &[RowPosition]| {
+            let indices: Vec<(usize, usize)> = positions.iter().map(|(batch, row)| (*batch as usize, *row as usize)).collect();
+            interleave_record_batch(&batches, &indices)
+        };
+        positions.chunks(BATCH_ROWS).map(copy).collect()
+    }
+}
+
+/// Returns the size of a batch's values. Unlike Arrow's own measures, it does not depend on how the batch was built.
+pub(super) fn measure_rows(batch: &RecordBatch) -> usize {
+    batch.columns().iter().map(|column| measure_values(column.as_ref(), 0..batch.num_rows())).sum()
+}
+
+fn measure_values(array: &dyn Array, rows: Range<usize>) -> usize {
+    if let Some(width) = array.data_type().primitive_width() {
+        return width * rows.len();
+    }
+    // The content of a null is undefined.
+    let content_bytes = match array.nulls() {
+        None => measure_content(array, rows.clone()),
+        Some(nulls) => {
+            let nulls = nulls.slice(rows.start, rows.len());
+            nulls.valid_slices().map(|(start, end)| measure_content(array, rows.start + start..rows.start + end)).sum()
+        }
+    };
+    content_bytes + size_of::<i32>() * rows.len()
+}
+
+/// Returns the size of the bytes or the children of rows that are not null.
+fn measure_content(array: &dyn Array, rows: Range<usize>) -> usize {
+    let span = |offsets: &[i32]| offsets[rows.start] as usize..offsets[rows.end] as usize;
+    match array.data_type() {
+        DataType::Utf8 => span(array.as_string::<i32>().value_offsets()).len(),
+        DataType::Binary => span(array.as_binary::<i32>().value_offsets()).len(),
+        DataType::List(_) => {
+            measure_values(array.as_list::<i32>().values().as_ref(), span(array.as_list::<i32>().value_offsets()))
+        }
+        DataType::FixedSizeList(_, size) => {
+            measure_values(array.as_fixed_size_list().values().as_ref(), rows.start * *size as usize..rows.end * *size as usize)
+        }
+        DataType::Map(..) => measure_values(array.as_map().entries(), span(array.as_map().value_offsets())),
+        DataType::Struct(_) => array.as_struct().columns().iter().map(|field| measure_values(field.as_ref(), rows.clone())).sum(),
+        _ => 0,
+    }
+}
