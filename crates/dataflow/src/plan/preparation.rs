@@ -8,8 +8,10 @@
 //! | `in_place` | A row-wise query over CSV or partitioned Parquet, or lookups in small tables | Files | Content |
 //! | `materialized` | Any other query | Hash | Content |
 //!
-//! A job with ranking groups, ordered output, Python or models in its query, or mini-batches from several shards is
-//! always materialized. Two conditions depend on the rows, so [`apply_counts`] checks them after the counting pass: the
+//! A job with ranking groups, output in another order than that of the files, Python or models in its query, or
+//! mini-batches from several shards is always materialized.
+//!
+//! Two conditions depend on the rows, so [`apply_counts`] checks them after the counting pass: the
 //! query must keep enough rows, and the keys of its lookups must be unique.
 //!
 //! **The method affects a model's bits. Changing a condition or a constant in this file needs a new numeric version.** So
@@ -38,7 +40,7 @@ use sheaf_job::Job;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::physical::estimate_row_width;
 use sheaf_sql::rowwise::{RowwiseQuery, has_only_joins};
-use sheaf_sql::sql::{PlannedQuery, QueryShape};
+use sheaf_sql::sql::{PlannedQuery, QueryShape, result_order};
 use sheaf_storage::error::DataError;
 
 use super::{distributed_query, in_place};
@@ -87,7 +89,10 @@ pub(super) async fn choose(input: PreparationInput<'_>, execution: &ExecutionCon
     let PreparationInput { job, session, query, statement, views, tables, is_legacy_retry } = input;
     let needs_shuffle = trains_on_mini_batches(job) && !is_legacy_retry;
     let mut limits = LimitChecks::default();
-    let mut eligibility = check_job(job, &statement);
+    let unsorted = remove_redundant_sort(query, &tables, &statement.path);
+    let keeps_order = !job.write.ordered || unsorted.is_some();
+    let mut eligibility =
+        require(keeps_order, "the job writes its rows in the order of the query").and(check_job(job, &statement));
 
     if eligibility.is_ok()
         && let QueryShape::RowWise { table: source_name, .. } = &query.shape
@@ -99,6 +104,9 @@ pub(super) async fn choose(input: PreparationInput<'_>, execution: &ExecutionCon
             return Ok(limits.attach_to(plan, "the query only filters and projects one unpartitioned Parquet table"));
         }
     }
+
+    // Ordered rows never use `flat_parquet`, which has no fallback that keeps their order.
+    let query = unsorted.as_ref().unwrap_or(query);
 
     // Both other methods take their schema and their data fingerprint from the query engine's plan.
     let source = eligibility.and_then(|()| find_source_table(query, &tables, &mut limits));
@@ -122,6 +130,15 @@ pub(super) async fn choose(input: PreparationInput<'_>, execution: &ExecutionCon
         }
         Err(reason) => limits.attach_to(materialized, reason),
     })
+}
+
+/// Returns a row-wise query without its ORDER BY, if that is by row position, and so the order of the files.
+fn remove_redundant_sort(query: &PlannedQuery, tables: &[(String, OpenTable)], path: &str) -> Option<PlannedQuery> {
+    let sort_column = result_order::find_leading_sort_column(&query.plan)?;
+    let unsorted = PlannedQuery { warnings: query.warnings.clone(), ..query.clone().without_ordering(path) };
+    let QueryShape::RowWise { table: source_name, .. } = &unsorted.shape else { return None };
+    let (_, table) = tables.iter().find(|(name, _)| name == source_name)?;
+    (table.columns[row_position::find_column(&table.columns)?].name == sort_column).then_some(unsorted)
 }
 
 fn require(condition: bool, reason: &'static str) -> InPlaceResult<()> {
@@ -149,7 +166,6 @@ impl LimitChecks {
 
 /// Checks the conditions that do not depend on the tables.
 fn check_job(job: &Job, statement: &DistributedQuery) -> InPlaceResult<()> {
-    require(!job.write.ordered, "the job writes its rows in the order of the query")?;
     require(job.columns.query.is_none(), "the rows of each ranking group must be adjacent")?;
     require(statement.functions.is_empty(), "the query calls Python, which must run only once")?;
     require(statement.sql_models.is_empty(), "the query calls a model, which must run only once")
