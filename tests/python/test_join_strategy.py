@@ -88,5 +88,7 @@ class JoinStrategy(Case):
                         self.assertNotIn(b"SortMergeJoin", cluster.run_sql(query, *flags, "--explain"))
                 with self.subTest("a large and a small join", workers=workers):
                     query = "SELECT a.x, b.k + b.x FROM large a JOIN large b USING (id) JOIN shops s ON s.k = a.k"
-                    plan = cluster.run_sql(query, *flags, "--explain")
-                    self.assertEqual((plan.count(b"SortMergeJoin"), plan.count(b"HashJoin")), (1, 1), plan.decode())
+                    # The large join sorts only if it cannot get more partitions.
+                    for options, joins in [([], (0, 2)), (["--target-partitions=3"], (1, 1))]:
+                        plan = cluster.run_sql(query, *flags, "--explain", *options)
+                        self.assertEqual((plan.count(b"SortMergeJoin"), plan.count(b"HashJoin")), joins, plan.decode())

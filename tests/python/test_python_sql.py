@@ -27,7 +27,6 @@ class RowsCase(PythonSqlCase):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        # The small table runs as one task, and the other with shuffles.
         cls.rows, cls.small = cls.write_rows("t", 12_000, 50), cls.write_rows("small", 300, 5)
 
     def predict_stream(self, name, rows):

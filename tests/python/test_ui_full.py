@@ -161,7 +161,10 @@ class Recording(UiCase):
             self.assertEqual(list_departures(), ["failover", None])
 
     def test_a_stage_reports_its_spill(self):
-        self.rows.sample(600_000, replace=True, random_state=1).to_parquet(self.folder / "tall.parquet", index=False)
+        # Most rows are equal, so no number of partitions makes them fit.
+        weights = [9 * len(self.rows)] + [1] * (len(self.rows) - 1)
+        tall = self.rows.sample(600_000, replace=True, weights=weights, random_state=1)
+        tall.to_parquet(self.folder / "tall.parquet", index=False)
         prepare = "SELECT a, b, y FROM t UNION ALL SELECT b, a, y FROM t"
         file = self.write_job("tall", 1, tables={"t": "tall.parquet"}, prepare=prepare)
         job = self.cluster.ask(f"run {file} --workers 1 --threads 1 --memory 16MiB")["job"]

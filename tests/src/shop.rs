@@ -232,6 +232,8 @@ impl LargeJoinDataset {
     }
 
     /// Returns the job file that joins the tables. The job prepares one row per key.
+    ///
+    /// The strings are computed, so the planner does not know their size, and the join must spill.
     pub fn job(&self) -> String {
         let rows = self.rows;
         format!(
@@ -240,7 +242,7 @@ name: payloads
 tables: {{lefts: data/lefts/, rights: data/rights/}}
 prepare: |
   SELECT l.id, CASE WHEN l.text < r.text THEN 1 ELSE 0 END AS less, substring(r.text FROM 1 FOR 4) AS head
-  FROM lefts AS l JOIN rights AS r ON l.id = r.id
+  FROM (SELECT id, upper(text) AS text FROM lefts) AS l JOIN (SELECT id, upper(text) AS text FROM rights) AS r ON l.id = r.id
 columns: {{key: id}}
 checks:
   - {{unique: [id]}}

@@ -312,6 +312,16 @@ fn runtime_filters_and_stage_reuse_match_duckdb() {
 }
 
 #[test]
+fn stages_adapt_to_measured_sizes() {
+    passes("test_adaptive_stages");
+}
+
+#[test]
+fn python_over_a_short_list_uses_all_workers() {
+    passes("test_python_parallelism");
+}
+
+#[test]
 fn join_strategy_is_chosen_per_join() {
     passes("test_join_strategy");
 }

@@ -34,6 +34,7 @@ use sheaf_table_spec::TableFormat;
 
 use super::bucket::{BucketExec, BucketSpec};
 use super::shard_writer::{ShardWriterOptions, ShardsExec};
+use crate::summary::{ApplySummaryExec, SummarizeExec, Summary, SummaryUse};
 use crate::workarounds::deep_plans::PieceConverter;
 use crate::workarounds::join_barrier::JoinBarrierExec;
 use crate::workarounds::plan_roundtrip_check;
@@ -60,6 +61,10 @@ enum EncodedOperator {
     ResetEquivalences,
     /// A [`JoinBarrierExec`], which hides the row order and the constant columns of hash joins.
     JoinBarrier,
+    /// A [`SummarizeExec`].
+    Summarize(Summary),
+    /// An [`ApplySummaryExec`].
+    ApplySummary(SummaryUse),
     /// A [`SequentialUnionExec`], which reads its inputs one after another into one partition.
     #[serde(rename = "in_turn")]
     SequentialUnion,
@@ -178,6 +183,9 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         if let EncodedOperator::SequentialUnion = node {
             return Ok(Arc::new(SequentialUnionExec::try_new(inputs.to_vec())?));
         }
+        if let (EncodedOperator::ApplySummary(usage), [summary, input]) = (&node, inputs) {
+            return Ok(Arc::new(ApplySummaryExec::new(Arc::clone(summary), Arc::clone(input), usage.clone())));
+        }
         let [input] = inputs else {
             return Err(DataFusionError::Internal(format!(
                 "a Sheaf operator was decoded with {} inputs instead of one",
@@ -194,10 +202,14 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::ReadFiles(spec) => Arc::new(ReadFilesExec::try_new(input, spec)?),
             EncodedOperator::RowPosition(column) => Arc::new(RowPositionExec::new(input, column)),
             EncodedOperator::RequireSinglePartition => input,
+            EncodedOperator::Summarize(summary) => Arc::new(SummarizeExec::new(input, summary)),
             EncodedOperator::JoinBarrier => Arc::new(JoinBarrierExec::new(input)?),
             EncodedOperator::ResetEquivalences => Arc::new(ResetEquivalencesExec::new(input)?),
-            EncodedOperator::RowFormatScan(_) | EncodedOperator::SequentialUnion | EncodedOperator::Recursion(_) => {
-                return Err(DataFusionError::Internal("a scan, union or recursion was decoded as a unary operator".to_owned()));
+            EncodedOperator::RowFormatScan(_)
+            | EncodedOperator::SequentialUnion
+            | EncodedOperator::Recursion(_)
+            | EncodedOperator::ApplySummary(_) => {
+                return Err(DataFusionError::Internal("an operator that is not unary was decoded with one input".to_owned()));
             }
         })
     }
@@ -226,6 +238,10 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::RequireSinglePartition
         } else if node.is::<ResetEquivalencesExec>() {
             EncodedOperator::ResetEquivalences
+        } else if let Some(summarize) = node.downcast_ref::<SummarizeExec>() {
+            EncodedOperator::Summarize(summarize.summary)
+        } else if let Some(apply) = node.downcast_ref::<ApplySummaryExec>() {
+            EncodedOperator::ApplySummary(apply.usage.clone())
         } else if node.is::<JoinBarrierExec>() {
             EncodedOperator::JoinBarrier
         } else if node.is::<SequentialUnionExec>() {

@@ -22,7 +22,7 @@ use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
 use crate::workarounds::stage_replanning::GuardStageReplanning;
 
-/// Maximum size in bytes of the build side of a broadcast join.
+/// The size in bytes below which a build side is broadcast, however small the other side is.
 const BROADCAST_BYTES: usize = 10 << 20;
 
 /// Minimum task memory in bytes for large hash tables. Below it, rows that the memory pool does not track are
@@ -41,6 +41,12 @@ impl QueryTuning {
     pub(super) fn new(workers: &[QueryWorker], mode: MemoryMode, partitions: Option<usize>, replica_dir: Option<String>) -> Self {
         let partitions = partitions.unwrap_or_else(|| partition_count::initial_partitions(workers, mode));
         Self { partitions, task_bytes: task_bytes(workers), mode, replica_dir }
+    }
+
+    /// Returns the part of a task's memory that a hash table may take, or 0 if estimates are no longer trusted.
+    pub(super) fn build_bytes(&self) -> usize {
+        let divisor = if self.task_bytes >= LARGE_TASK_BYTES { 4 } else { 8 };
+        if self.mode == MemoryMode::HashJoins { self.task_bytes / divisor } else { 0 }
     }
 }
 
@@ -86,7 +92,6 @@ pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
         .ballista_restricted_configuration()
         .with_batch_size(batch_rows(tuning.task_bytes))
         .set_bool("datafusion.optimizer.prefer_hash_join", use_hash_joins)
-        .with_ballista_broadcast_join_threshold_bytes(broadcast_bytes)
         .set_usize("datafusion.optimizer.hash_join_single_partition_threshold", broadcast_bytes);
     // Reserve 1/32 of the task's memory for merging spilled sorts, between 256 KiB and 10 MiB.
     config.options_mut().execution.sort_spill_reservation_bytes = (tuning.task_bytes / 32).clamp(256 << 10, 10 << 20);
@@ -96,9 +101,7 @@ pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
     config.options_mut().execution.perfect_hash_join_small_build_threshold = (tuning.task_bytes / 1024).min(1 << 20);
     if let Some(settings) = config.options_mut().extensions.get_mut::<QuerySettings>() {
         settings.replica_dir = tuning.replica_dir.clone().unwrap_or_default();
-        // The build side of a hash join may take this part of the task's memory, as long as estimates are trusted.
-        let divisor = if tuning.task_bytes >= LARGE_TASK_BYTES { 4 } else { 8 };
-        settings.build_bytes = if tuning.mode == MemoryMode::HashJoins { tuning.task_bytes / divisor } else { 0 };
+        settings.build_bytes = tuning.build_bytes();
         // A shuffle block (one task's output for one partition) varies around its planned size, so allow twice that.
         settings.block_bytes = 2 * partition_count::block_bytes(tuning.task_bytes);
         settings.exclusive = tuning.mode == MemoryMode::Exclusive;

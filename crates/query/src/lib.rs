@@ -13,6 +13,8 @@
 //! * `size_estimate` estimates how much data a plan processes.
 //! * `joins` and `semi_join_reduction` select join strategies and filter join inputs early.
 //! * `running_query` submits and restarts a plan, and `uncut` runs it as one task on a cluster of one worker.
+//! * `stages` cuts a plan into stages that adapt to measured sizes, with the Bloom filters and samples of `summary`.
+//! * `python_parallelism` spreads small inputs of Python code over the cluster.
 //! * `codec` serializes plans.
 //! * `scheduler` and `scheduler_auth` are the coordinator's side: membership, query submission and worker loss.
 //! * `executor`, `task_runner` and `task_memory` are a worker's side: polling, retries, cancellation and memory.
@@ -53,6 +55,7 @@ mod message_limit;
 mod placement;
 mod prepare;
 mod progress;
+mod python_parallelism;
 mod running_query;
 mod scheduler;
 mod scheduler_auth;
@@ -65,7 +68,8 @@ mod size_estimate;
 mod small_broadcasts;
 mod spare_slots;
 mod stage_metrics;
-mod stage_reuse;
+mod stages;
+mod summary;
 mod task_attempts;
 mod task_memory;
 mod task_runner;

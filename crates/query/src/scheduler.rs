@@ -44,7 +44,7 @@ use crate::placement::TaskPlacement;
 use crate::progress::graph::task_rows;
 use crate::scheduler_handle::SchedulerHandle;
 use crate::stage_metrics::ReportedMetrics;
-use crate::stage_reuse::ReusingStagePlanner;
+use crate::stages::StagePlanner;
 use crate::task_attempts::TaskAttempts;
 use crate::uncut::UncutPlanner;
 use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
@@ -284,7 +284,7 @@ impl QueryScheduler {
         let config = config.with_extension(Arc::new(TaskAttempts::new(tracker.clone())));
         let config = Arc::new(config.with_extension(Arc::new(ReportedMetrics::default())));
         let graph = run_blocking(|| {
-            let planner: &mut dyn DistributedPlanner = if settings.uncut { &mut UncutPlanner } else { &mut ReusingStagePlanner };
+            let planner: &mut dyn DistributedPlanner = if settings.uncut { &mut UncutPlanner } else { &mut StagePlanner };
             let (scheduler, session) = (&self.server.scheduler_id, context.session_id());
             StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)
                 .map_err(|e| super::parse_task_error(&e.to_string()))

@@ -59,12 +59,14 @@ impl PhysicalOptimizerRule for SemiJoinReduction {
                     let Some(key_plan) = small_key_source(&original_sides[1 - side], keys[1 - side], broadcast_threshold)? else {
                         continue;
                     };
+                    // The smaller side of a join is hashed, so reducing it saves work even without an operator in between.
+                    let is_smaller_side = scanned_rows(&original_sides[side]) < scanned_rows(&original_sides[1 - side]);
                     if let Some(reduced_side) = insert_semi_join(
                         &original_sides[side],
                         keys[side],
                         &key_plan,
                         scanned_rows(&key_plan).saturating_mul(MIN_SIZE_RATIO)..=usize::MAX,
-                        /* saves_work */ false,
+                        is_smaller_side,
                     )? {
                         (sides[side], changed) = (reduced_side, true);
                     }
@@ -176,9 +178,22 @@ fn small_key_source(node: &PlanRef, column: usize, broadcast_threshold: usize) -
             Ok((estimate_output_bytes(node.as_ref())? < broadcast_threshold).then(|| Arc::new(keys) as PlanRef))
         }
         // The node is not a simple scan, so follow the column into the input that it comes from.
-        (None, Some((input, column))) => small_key_source(node.children()[input], column, broadcast_threshold),
+        (None, Some((input, column))) => {
+            let keys = small_key_source(node.children()[input], column, broadcast_threshold)?;
+            match (keys, find_equal_key(node, input, column)) {
+                (None, Some(key)) => small_key_source(node.children()[1 - input], key, broadcast_threshold),
+                (keys, _) => Ok(keys),
+            }
+        }
         _ => Ok(None),
     }
+}
+
+/// Returns the column of an inner join's other input that equals `column` of the input `side` in every output row.
+fn find_equal_key(node: &PlanRef, side: usize, column: usize) -> Option<usize> {
+    let join = node.downcast_ref::<HashJoinExec>().filter(|join| *join.join_type() == JoinType::Inner)?;
+    let mut keys = join.on().iter().filter_map(|(left, right)| Some([column_index(left)?, column_index(right)?]));
+    keys.find(|pair| pair[side] == column).map(|pair| pair[1 - side])
 }
 
 /// Returns `node` with a semi-join against `keys` inserted above the scan that `column` comes from.

@@ -1,14 +1,15 @@
 //! Estimates how much data a physical plan processes.
 //!
-//! The estimates choose the number of shuffle partitions, so they affect speed but never a result. Where statistics are missing,
-//! they err on the large side.
+//! The estimates choose partition counts and join strategies, so they affect speed but never a result.
 
 use std::sync::Arc;
 
-use datafusion::common::Result;
 use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{JoinType, Result};
 use datafusion::datasource::physical_plan::FileScanConfig;
 use datafusion::datasource::source::DataSourceExec;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
 use datafusion::physical_plan::unnest::UnnestExec;
@@ -19,6 +20,27 @@ use sheaf_sql::traversal::TreeTraversal;
 
 /// The assumed number of output rows per input row of `unnest`.
 const UNNEST_FACTOR: usize = 32;
+
+/// Returns the estimated number of output rows. Without statistics, it is the sum of the estimates of the inputs.
+pub(crate) fn estimate_rows(plan: &Arc<dyn ExecutionPlan>) -> Result<usize> {
+    let statistics = StatisticsContext::new();
+    let mut total = 0_usize;
+    plan.apply(|node| {
+        let rows = statistics.compute(node.as_ref(), &StatisticsArgs::new())?.num_rows.get_value().copied();
+        total = total.saturating_add(rows.unwrap_or(0));
+        Ok(if rows.is_some() { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
+    })?;
+    Ok(total)
+}
+
+/// Returns whether a plan has a filter, a limit, a semi-join or an anti-join, and may thus lack many keys of its tables.
+pub(crate) fn is_filtered(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    let join_type = plan.downcast_ref::<HashJoinExec>().map(HashJoinExec::join_type);
+    plan.is::<FilterExec>()
+        || plan.fetch().is_some()
+        || matches!(join_type, Some(JoinType::LeftSemi | JoinType::RightSemi | JoinType::LeftAnti | JoinType::RightAnti))
+        || plan.children().into_iter().any(is_filtered)
+}
 
 /// Returns the estimated decoded size of all scans in bytes, based on their statistics.
 pub(super) fn scanned_bytes(plan: &Arc<dyn ExecutionPlan>) -> Result<usize> {

@@ -18,7 +18,7 @@ use sheaf_sql::traversal::TreeTraversal;
 
 use crate::QueryWorker;
 use crate::size_estimate::scanned_bytes;
-use crate::stage_reuse::ReusingStagePlanner;
+use crate::stages::StagePlanner;
 use crate::task_memory::task_bytes;
 
 /// The most bytes per task slot that an uncut plan scans. It bounds the work that a restart repeats.
@@ -50,7 +50,7 @@ pub(crate) fn fits_worker(plan: &Arc<dyn ExecutionPlan>, config: &ConfigOptions,
     }
 
     // Stages compute a repeated subquery once. Prefer them if that saves more than a third of the scans.
-    let stages = ReusingStagePlanner.plan_query_stages(&JobId::from("estimate"), Arc::clone(plan), config);
+    let stages = StagePlanner.plan_query_stages(&JobId::from("estimate"), Arc::clone(plan), config);
     let mut staged_bytes = 0_usize;
     for stage in stages.map_err(|error| error.into_datafusion())? {
         staged_bytes = staged_bytes.saturating_add(scanned_bytes(stage.children()[0])?);

@@ -33,7 +33,7 @@ SELECT row_number() OVER (ORDER BY id), min(g) OVER (PARTITION BY id) FROM parts
 -- case: repartition_within_stage
 -- Replanning adds a repartition inside a stage, and each of its tasks returns all rows.
 -- Upstream: no report found
--- workaround: crates/query/src/workarounds/reset_properties_after_shuffle.rs
+-- workaround: crates/query/src/stages/mod.rs
 -- engine: ballista
 -- actual: 1; 1; 3; 3
 -- correct: 1; 3
@@ -43,7 +43,7 @@ FROM l AS a LEFT JOIN l AS b ON a.g = b.g;
 -- case: merge_limit_lost_in_replanning
 -- Replanning a stage removes a merge together with its limit.
 -- Upstream: apache/datafusion#25065
--- workaround: crates/query/src/workarounds/stage_replanning.rs
+-- workaround: crates/query/src/stages/mod.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_existing_sort = true
 -- actual: 1; 2; 3
@@ -54,7 +54,7 @@ WHERE r > 0 GROUP BY g;
 -- case: demoted_broadcast_join
 -- A broadcast join becomes a shuffle join, and the sort above it reads only one partition.
 -- Upstream: no report found
--- workaround: crates/query/src/workarounds/stage_replanning.rs
+-- workaround: crates/query/src/stages/mod.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- ordered

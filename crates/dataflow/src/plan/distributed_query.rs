@@ -7,7 +7,6 @@ use std::sync::Arc;
 use datafusion::logical_expr::LogicalPlan;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::descriptor::FORMAT;
-use sheaf_dataset::plan::single_task::MAX_PYTHON_INPUT_BYTES;
 use sheaf_dataset::plan::{DatasetPlan, DistributedQuery, RequiredPass, SingleTaskPlan};
 use sheaf_errors::JobError;
 use sheaf_formats::source::{DatasetSource, QueryTable, StoredView};
@@ -58,8 +57,8 @@ pub(super) async fn plan(
     let explain = explain(&tables, &optimized);
     let bytes = tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
     let single_task = SingleTaskPlan::try_new(&optimized, physical_plan, bytes).map_err(to_job_error)?;
-    let single_task =
-        single_task.filter(|task| !distributed.is_ordered && (!calls_python || task.bytes <= MAX_PYTHON_INPUT_BYTES));
+    // Python may take any time per row.
+    let single_task = single_task.filter(|_| !distributed.is_ordered && !calls_python);
     let params = distributed.params.iter().filter(|(name, _)| query.params.contains(*name));
     let dataset = Dataset {
         format: FORMAT,

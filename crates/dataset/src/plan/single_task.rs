@@ -14,14 +14,11 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use sheaf_sql::physical::estimate_row_width;
-use sheaf_sql::python::is_python_table;
 use sheaf_sql::sql::bundles;
 
 /// Maximum input size, in both file bytes and decoded column bytes. One thread processes this in a few tenths of a
 /// second.
 const MAX_INPUT_BYTES: usize = 32 << 20;
-/// The same limit for a query that calls Python, which may take far longer per row.
-pub const MAX_PYTHON_INPUT_BYTES: usize = 256 << 10;
 
 /// The plan of a small query that produces no more rows than it reads.
 #[derive(Debug, Clone)]
@@ -62,8 +59,6 @@ fn estimate_input_bytes(query: &LogicalPlan) -> Result<Option<usize>> {
             _ if sheaf_sql::inlining_barrier::is_barrier(node) => Some(0),
             // Expanding the bundled columns of a wide table does not add rows.
             _ if bundles::is_expansion(node) => Some(0),
-            // A Python table can, but is limited to `MAX_PYTHON_INPUT_BYTES`.
-            _ if is_python_table(node) => Some(0),
             _ => None,
         };
         total = total.zip(node_bytes).map(|(total, node_bytes)| total.saturating_add(node_bytes));

@@ -3,15 +3,19 @@
 //! A *block* is the shuffle output of one task for one partition. With n partitions, n tasks each write n blocks, and
 //! every block has a fixed cost on two workers and on the coordinator. Small data therefore gets few partitions,
 //! however large the cluster is. Large data gets enough of them to use all task slots (the tasks that can run at once),
-//! to fit the memory of a task, and to keep blocks small, because a reader buffers a remote block outside its memory
-//! pool.
+//! and runs in several waves if a partition or a hash table would not fit the memory of a task.
 
 use std::sync::Arc;
 
 use datafusion::common::Result;
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::SortMergeJoinExec;
+use sheaf_sql::traversal::TreeTraversal;
 
 use crate::QueryWorker;
+use crate::joins::estimate_hash_table_bytes;
+use crate::python_parallelism::count_python_tasks;
 use crate::size_estimate::{peak_bytes, scanned_bytes};
 use crate::task_memory::MemoryMode;
 use crate::tuning::QueryTuning;
@@ -27,8 +31,10 @@ const EFFICIENT_BLOCK_BYTES: usize = 256 << 10;
 /// The lower and upper limit on the planned block size, in bytes. Between them, a block may take a quarter of a task's
 /// memory.
 const BLOCK_BYTES_LIMITS: [usize; 2] = [8 << 20, 64 << 20];
-/// The number of partitions beyond which none are added to make blocks smaller.
-const MAX_PARTITIONS: usize = 512;
+/// The most partitions that are planned to fit in memory, unless that is fewer than [`MAX_WAVES`] per task slot. Beyond
+/// this, the blocks cost more than spilling.
+const MAX_PARTITIONS: usize = 256;
+const MAX_WAVES: usize = 4;
 
 /// Returns the number of partitions for the first attempt at planning a query.
 pub(crate) fn initial_partitions(workers: &[QueryWorker], mode: MemoryMode) -> usize {
@@ -44,10 +50,22 @@ pub(crate) fn initial_partitions(workers: &[QueryWorker], mode: MemoryMode) -> u
 pub(crate) fn partitions(plan: &Arc<dyn ExecutionPlan>, tuning: &QueryTuning, workers: &[QueryWorker]) -> Result<usize> {
     let slots = task_slots(workers);
     let parallelism = match tuning.partitions < slots {
-        true => useful_tasks(peak_bytes(plan)?, tuning.task_bytes).clamp(tuning.partitions, slots),
+        true => useful_tasks(peak_bytes(plan)?, tuning.task_bytes).max(count_python_tasks(plan)?).clamp(tuning.partitions, slots),
         false => tuning.partitions,
     };
-    Ok(partitions_for_small_blocks(scanned_bytes(plan)?, parallelism, tuning.task_bytes))
+    let max_partitions = MAX_PARTITIONS.max(MAX_WAVES * slots);
+    let mut required = scanned_bytes(plan)?.div_ceil(tuning.task_bytes / 2).min(max_partitions);
+    plan.apply(|node| {
+        if let Some(join) = node.downcast_ref::<SortMergeJoinExec>().filter(|_| tuning.mode == MemoryMode::HashJoins) {
+            // The margin is for the estimate that chose the join, which was made before the plan was finished.
+            let for_hash_join = estimate_hash_table_bytes(join.left())?.div_ceil(tuning.build_bytes() / 8 * 7);
+            if for_hash_join <= max_partitions {
+                required = required.max(for_hash_join);
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(fill_waves(required, slots).max(parallelism))
 }
 
 /// Returns the size in bytes that shuffle blocks are planned not to exceed.
@@ -67,12 +85,9 @@ fn useful_tasks(bytes: usize, task_bytes: usize) -> usize {
     tasks_for_speed.max(bytes.div_ceil(task_bytes / 4))
 }
 
-/// Returns the smallest multiple of `parallelism` with which blocks are small enough. With a multiple, no task slot is
-/// idle while the last tasks run.
-fn partitions_for_small_blocks(bytes: usize, parallelism: usize, task_bytes: usize) -> usize {
-    // With n partitions there are n² blocks, hence the square root.
-    let min_partitions = ((bytes / block_bytes(task_bytes)) as f64).sqrt().ceil() as usize;
-    min_partitions.div_ceil(parallelism).clamp(1, MAX_PARTITIONS.div_ceil(parallelism)) * parallelism
+/// Rounds several waves of tasks up to whole ones, so that no task slot is idle while the last tasks run.
+fn fill_waves(partitions: usize, slots: usize) -> usize {
+    if partitions > slots { partitions.next_multiple_of(slots) } else { partitions }
 }
 
 #[cfg(test)]
@@ -80,12 +95,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_stay_small() {
-        assert_eq!(partitions_for_small_blocks(0, 2, 1 << 30), 2);
-        assert_eq!(partitions_for_small_blocks(200 << 20, 2, 1 << 30), 2);
-        assert_eq!(partitions_for_small_blocks(4 << 30, 2, 1 << 30), 8);
-        assert_eq!(partitions_for_small_blocks(4 << 30, 3, 16 << 20), 24);
-        assert_eq!(partitions_for_small_blocks(usize::MAX, 3, 16 << 20), 513);
+    fn only_several_waves_are_filled() {
+        assert_eq!([1, 3, 4, 6, 7].map(|partitions| fill_waves(partitions, 3)), [1, 3, 6, 6, 9]);
     }
 
     #[test]

@@ -52,12 +52,13 @@ fn is_filter_or_projection(node: &PlanRef) -> bool {
 pub(crate) struct JoinBarrierExec {
     input: PlanRef,
     properties: Arc<PlanProperties>,
+    has_statistics: bool,
 }
 
 impl JoinBarrierExec {
     pub(crate) fn new(input: PlanRef) -> Result<Self> {
         // The output must count as partitioned by the join key of either side, even if that key is not a column.
-        // Otherwise Ballista would add a repartition inside the stage after swapping the sides.
+        // Otherwise an operator above it that needs this partitioning would get another shuffle.
         let mut equivalences = EquivalenceProperties::new(input.schema());
         for class in input.equivalence_properties().eq_group().iter().filter(|class| class.len() > 1) {
             let members: Vec<_> = class.iter().collect();
@@ -72,11 +73,16 @@ impl JoinBarrierExec {
         let current = input.properties();
         let properties =
             PlanProperties::new(equivalences, current.partitioning.clone(), current.emission_type, current.boundedness);
-        Ok(Self { input, properties: Arc::new(properties) })
+        Ok(Self { input, properties: Arc::new(properties), has_statistics: true })
+    }
+
+    /// Creates a barrier that also hides the size of its input from the scheduler.
+    pub(crate) fn without_statistics(input: PlanRef) -> Result<Self> {
+        Ok(Self { has_statistics: false, ..Self::new(input)? })
     }
 
     fn with_input(&self, input: PlanRef) -> Result<Self> {
-        Self::new(input)
+        Ok(Self { has_statistics: self.has_statistics, ..Self::new(input)? })
     }
 }
 
@@ -104,7 +110,11 @@ impl ExecutionPlan for JoinBarrierExec {
 
     /// Marks the statistics as inexact, because a filter would infer constants from exact bounds.
     fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
-        Ok(Arc::new(Statistics::clone(&inputs[0]).to_inexact()))
+        Ok(Arc::new(if self.has_statistics {
+            Statistics::clone(&inputs[0]).to_inexact()
+        } else {
+            Statistics::new_unknown(&self.schema())
+        }))
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

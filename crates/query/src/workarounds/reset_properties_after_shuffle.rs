@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::Transformed;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements, Partitioning};
@@ -19,10 +18,9 @@ use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
-use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties,
-    ReplaceChildrenOptions, StatisticsArgs,
+    ReplaceChildrenOptions,
 };
 use sheaf_sql::traversal::TreeTraversal;
 use sheaf_sql::unary;
@@ -36,13 +34,12 @@ pub(crate) struct ResetPropertiesAfterShuffle(pub(crate) OptimizerRule);
 
 impl PhysicalOptimizerRule for ResetPropertiesAfterShuffle {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let plan = plan.transform_up(|node| hide_small_row_counts(node, config))?.data;
         let plan = self.0.optimize(plan, config)?;
         // Wrap each shuffle so that the operators above it see no inherited properties, and add what is missing
         // bottom-up.
         let sorted = plan.transform_up(|node| {
             let mut node = insert_missing_sorts(insert_missing_shuffles(node)?)?;
-            // Ballista may move either side of a hash join into a stage of its own.
+            // Either side of a hash join may move into a stage of its own.
             if node.is::<HashJoinExec>() {
                 node = node.map_children(|side| Ok(Transformed::yes(Arc::new(ResetPropertiesExec::new(side)) as _)))?.data;
             }
@@ -67,33 +64,7 @@ impl PhysicalOptimizerRule for ResetPropertiesAfterShuffle {
     }
 }
 
-/// Hides the row count of a small input, gathered into one partition, from an operator that requires hash partitioning.
-///
-/// DataFusion would skip the repartition for so few rows. Ballista's scheduler does not know the row count and would
-/// add a repartition inside the stage, so that each of the stage's tasks would return all rows.
-fn hide_small_row_counts(node: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
-    let requires_distribution = |node: &Arc<dyn ExecutionPlan>, predicate: fn(&Distribution) -> bool| {
-        node.input_distribution_requirements().per_child_distributions().any(predicate)
-    };
-    let requires_hash_partitioning = requires_distribution(&node, |distribution| {
-        !matches!(distribution, Distribution::SinglePartition | Distribution::UnspecifiedDistribution)
-    });
-    if !requires_hash_partitioning || config.execution.target_partitions == 1 {
-        return Ok(Transformed::no(node));
-    }
-    node.map_children(|input| {
-        let statistics = StatisticsContext::new().compute(input.as_ref(), &StatisticsArgs::new())?;
-        let should_hide = matches!(statistics.num_rows, Precision::Exact(rows) if rows <= config.execution.batch_size.get())
-            && input.exists(|descendant| {
-                Ok(requires_distribution(descendant, |distribution| matches!(distribution, Distribution::SinglePartition)))
-            })?;
-        Ok(if should_hide { Transformed::yes(Arc::new(ResetPropertiesExec::new(input)) as _) } else { Transformed::no(input) })
-    })
-}
-
 /// Inserts a shuffle below `node` for each input that is not known to be partitioned by the required keys.
-///
-/// Ballista would add a repartition inside the stage instead, which changes the number of partitions within a task.
 fn insert_missing_shuffles(node: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let mut requirements = node.input_distribution_requirements().into_per_child().into_iter();
     // The sides of a join must be partitioned by all their keys.
@@ -194,7 +165,7 @@ mod tests {
     use crate::config;
     use crate::tuning::QueryTuning;
 
-    /// Returns the plan as first optimized, and after the second optimization that Ballista's scheduler performs.
+    /// Returns the plan as first optimized, and after a second optimization.
     async fn plans(sql: &str) -> [String; 2] {
         let execution = ExecutionContext::new(StoreRegistry::new(StoreOptions::default()).unwrap());
         let tuning = QueryTuning {

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | nested loop join that emits unmatched left rows, or a left row once for many matches | the entire right side in one task, because a task sees only its own matches | this module |
 //! | LIMIT and OFFSET | ordered input, not just a single partition | this module |
-//! | hash join of those types, including a null-aware join | both sides partitioned alike, or a single task | the query crate's join rules and the scheduler |
+//! | hash join of those types, including a null-aware join | both sides partitioned alike, or a single task | the query crate's join rules |
 //! | scalar subquery | a single row | `sql::rules` |
 
 use std::sync::Arc;
@@ -90,8 +90,7 @@ fn require_limit_ordering(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Ar
 /// Wraps the operator that produces the ordering of `input` in a [`RequireSinglePartitionExec`] that requires it. That
 /// operator may be below a projection that drops the sort columns.
 ///
-/// Returns `None` if the input is unordered or already wrapped. The latter happens because the scheduler optimizes
-/// every stage again.
+/// Returns `None` if the input is unordered or already wrapped.
 fn require_ordering(input: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     if input.is::<RequireSinglePartitionExec>() {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! A marker operator that requires a single, optionally ordered, input partition.
 //!
-//! It declares the requirement for a parent operator that does not. Ballista optimizes each stage again, and removes
-//! every shuffle and sort that no operator requires.
+//! It declares the requirement for a parent operator that does not. DataFusion removes every shuffle and
+//! sort that no operator requires.
 
 use std::fmt;
 use std::sync::Arc;
