@@ -2,7 +2,9 @@
 
 mod convert;
 mod document;
+mod extraction;
 mod path;
+mod scanner;
 mod schema;
 mod variant;
 
@@ -23,7 +25,7 @@ pub(crate) use schema::infer_schema;
 
 #[rustfmt::skip]
 pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
-    scalar("get_json_object(json, path)", 2..=2, |call| resolve_strings(call, DataType::Utf8), get_json_object,
+    scalar("get_json_object(json, path)", 2..=2, |call| resolve_strings(call, DataType::Utf8), extraction::extract_paths,
         "The part of a JSON document at a path such as '$.items[0].id', as a string."),
     scalar("json_array_length(json)", 1..=1, |call| resolve_strings(call, DataType::Int32), array_length,
         "The number of elements of a JSON array."),
@@ -34,9 +36,11 @@ pub(crate) const FUNCTIONS: &[FunctionEntry<ScalarKernel>] = &[
     scalar("to_json(x)", 1..=VARIADIC, resolve_to_json, to_json, "Writes a struct, an array or a map as JSON, without null struct fields."),
 ];
 
-/// The functions that only the translator calls: one column of the generator `json_tuple`, `from_json`, and those of VARIANT.
+/// The functions that only the planner calls: one column of `json_tuple`, merged extractions, `from_json`, and those of VARIANT.
 pub(crate) const OPERATORS: &[FunctionEntry<ScalarKernel>] = &[
-    scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), tuple_member, ""),
+    scalar("op_json_tuple(json, key)", 2..=2, |call| resolve_strings(call, DataType::Utf8), extraction::extract_keys, ""),
+    scalar("op_json_keys(json, key, ...)", 2..=VARIADIC, extraction::resolve_fields, extraction::extract_keys, ""),
+    scalar("op_json_paths(json, path, ...)", 2..=VARIADIC, extraction::resolve_fields, extraction::extract_paths, ""),
     scalar("op_from_json(json, schema)", 2..=VARIADIC, resolve_from_json, from_json_or_fail, ""),
     scalar("op_parse_json(json, is_try)", 2..=2, |call| resolve_fallible(call, DataType::Utf8), variant::parse_json, ""),
     scalar("op_variant_get(variant, path)", 2..=2, |call| resolve_strings(call, DataType::Utf8), variant::get, ""),
@@ -75,30 +79,6 @@ fn map_documents<'a>(
 ) -> Result<ArrayRef> {
     let rows = documents.as_string::<i32>().iter().enumerate();
     build_array(rows.map(|(row, text)| text.and_then(|text| convert(row, text)).unwrap_or(Datum::Null)).collect(), result)
-}
-
-fn get_json_object(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let paths = args[1].as_string::<i32>();
-    let (mut current_path, mut steps) = ("", None);
-    map_documents(&args[0], result, &mut |row, text| {
-        let path = paths.is_valid(row).then(|| paths.value(row))?;
-        if path != current_path {
-            (current_path, steps) = (path, path::parse(path));
-        }
-        let found = path::extract(&JsonValue::parse(text, JsonSyntax::ControlCharacters)?, steps.as_deref()?)?;
-        Some(Datum::String(found.into()))
-    })
-}
-
-/// Unlike in `get_json_object`, the last occurrence of a repeated key counts.
-fn tuple_member(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let keys = args[1].as_string::<i32>();
-    map_documents(&args[0], result, &mut |row, text| {
-        let key = keys.is_valid(row).then(|| keys.value(row))?;
-        let JsonValue::Object(members) = JsonValue::parse(text, JsonSyntax::ControlCharacters)? else { return None };
-        let (_, member) = members.iter().rfind(|(name, member)| *name == key && !matches!(member, JsonValue::Null))?;
-        Some(Datum::String(path::extract(member, &[])?.into()))
-    })
 }
 
 fn array_length(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {

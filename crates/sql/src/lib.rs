@@ -12,6 +12,7 @@ mod forecast;
 mod forward_scan;
 pub mod functions;
 pub mod inlining_barrier;
+mod json_fields;
 mod lambda_syntax;
 pub mod local;
 mod logical_rule;

@@ -33,6 +33,7 @@ pub fn guard_rules(rules: Rules) -> Rules {
             crate::workarounds::cast_unwrapping::SIMPLIFIER => {
                 Arc::new(crate::workarounds::cast_unwrapping::ExactCastUnwrapping(rule))
             }
+            crate::json_fields::SUBEXPRESSION_RULE => Arc::new(crate::json_fields::MergeJsonFields(rule)),
             FILTER_PUSHDOWN_RULE => Arc::new(GuardedFilterPushdown(rule)),
             name if crate::workarounds::functional_dependencies::CONSUMERS.contains(&name) => {
                 Arc::new(crate::workarounds::functional_dependencies::WithTrueDependencies(rule))

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use crate::cast::format_double;
 
 /// The nesting depth beyond which a document is malformed, as in Spark.
-const MAX_DEPTH: usize = 1000;
+pub(super) const MAX_DEPTH: usize = 1000;
 
 const WHITESPACE: [char; 4] = [' ', '\t', '\n', '\r'];
 

@@ -2,7 +2,7 @@
 
 use super::document::{JsonValue, descend};
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PathStep<'a> {
     Key(&'a str),
     Index(usize),
@@ -32,10 +32,10 @@ pub(super) fn parse(path: &str) -> Option<Vec<PathStep<'_>>> {
     Some(steps)
 }
 
-/// Returns the text of what a path matches.
-pub(super) fn extract(document: &JsonValue<'_>, path: &[PathStep<'_>]) -> Option<String> {
+/// Returns the text of what a path matches in the first value that has a match.
+pub(super) fn extract<'a>(mut values: impl Iterator<Item = JsonValue<'a>>, path: &[PathStep<'_>]) -> Option<String> {
     let mut matches = Matches { texts: Vec::new(), escapes_emoji: true };
-    collect_matches(document, path, MatchContext::Root, &mut matches).then(|| matches.texts.join(" "))
+    values.any(|value| collect_matches(&value, path, MatchContext::Root, &mut matches)).then(|| matches.texts.join(" "))
 }
 
 struct Matches {
