@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use chrono::DateTime;
 use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::physical_plan::metrics::Count;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
@@ -75,6 +76,21 @@ fn format_pin(file: &PinnedFile) -> String {
 /// Removes a file's pin from the text of a plan, for display.
 pub fn without_pin(text: &str, file: &PinnedFile) -> String {
     text.replace(&format!("{}/", format_pin(file)), "/")
+}
+
+/// Streams a pinned file, or a range of it, and counts the stored bytes. A file that is decoded counts as a whole.
+pub async fn stream_counted(
+    store: &dyn ObjectStore,
+    file: &ObjectMeta,
+    request: GetOptions,
+    scanned_bytes: Count,
+) -> Result<BoxStream<'static, Result<Bytes>>> {
+    let chunks = store.get_opts(&file.location, request).await?.into_stream();
+    if parse_decoding(&file.location).is_some_and(|decoding| decoding.converts_bytes()) {
+        scanned_bytes.add(file.size as usize);
+        return Ok(chunks);
+    }
+    Ok(chunks.inspect_ok(move |chunk| scanned_bytes.add(chunk.len())).boxed())
 }
 
 /// Returns the decoding of the file behind a pinned path.

@@ -6,10 +6,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use datafusion::physical_plan::metrics::Count;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedObject;
 use sheaf_storage::read_transform::FileDecoding;
@@ -78,12 +79,19 @@ impl FileBytes {
     }
 
     /// Opens an object of the object store that serves pinned files. Errors refer to it as `location`.
-    pub async fn from_object(store: Arc<dyn ObjectStore>, meta: ObjectMeta, location: String) -> object_store::Result<Self> {
+    pub async fn from_object(
+        store: Arc<dyn ObjectStore>,
+        meta: ObjectMeta,
+        location: String,
+        scanned_bytes: Count,
+    ) -> object_store::Result<Self> {
         let to_data_error = move |error: object_store::Error| DataError::store("read", &location, error);
-        let stream = store.get(&meta.location).await?.into_stream().map_err(to_data_error.clone()).boxed();
+        let chunks = pinned::stream_counted(store.as_ref(), &meta, GetOptions::default(), scanned_bytes.clone()).await?;
+        let stream = chunks.map_err(to_data_error.clone()).boxed();
         let decoding = pinned::parse_decoding(&meta.location);
         let size = (!decoding.as_ref().is_some_and(FileDecoding::converts_bytes)).then_some(meta.size);
         let fetch = move |range: Range<u64>| {
+            scanned_bytes.add((range.end - range.start) as usize);
             let (store, path, to_data_error) = (Arc::clone(&store), meta.location.clone(), to_data_error.clone());
             async move { store.get_range(&path, range).await.map_err(to_data_error) }.boxed()
         };

@@ -13,7 +13,7 @@ use datafusion::datasource::projection::{ProjectionOpener, SplitProjection};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::datasource::table_schema::TableSchema;
 use datafusion::physical_expr::projection::ProjectionExprs;
-use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet};
 use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
@@ -22,7 +22,7 @@ use sheaf_formats::pinned;
 use sheaf_formats::text::CsvBatchDecoder;
 use sheaf_table_spec::CsvOptions;
 
-use super::row_source::file_scan_config;
+use super::row_source::{count_scanned_bytes, file_scan_config};
 
 /// The number of bytes that are read at a time to find the end of a line.
 const LINE_SEARCH_BYTES: u64 = 16 << 10;
@@ -46,8 +46,13 @@ struct SimdCsvSource {
 }
 
 impl FileSource for SimdCsvSource {
-    fn create_file_opener(&self, store: Arc<dyn ObjectStore>, _: &FileScanConfig, _: usize) -> Result<Arc<dyn FileOpener>> {
-        let opener = CsvFileOpener { source: self.clone(), store };
+    fn create_file_opener(
+        &self,
+        store: Arc<dyn ObjectStore>,
+        _: &FileScanConfig,
+        partition: usize,
+    ) -> Result<Arc<dyn FileOpener>> {
+        let opener = CsvFileOpener { source: self.clone(), store, scanned_bytes: count_scanned_bytes(self.metrics(), partition) };
         ProjectionOpener::try_new(self.projection.clone(), Arc::new(opener), self.table_schema().file_schema())
     }
 
@@ -87,6 +92,7 @@ impl FileSource for SimdCsvSource {
 struct CsvFileOpener {
     source: SimdCsvSource,
     store: Arc<dyn ObjectStore>,
+    scanned_bytes: Count,
 }
 
 impl FileOpener for CsvFileOpener {
@@ -103,6 +109,7 @@ impl FileOpener for CsvFileOpener {
         let schema = Arc::clone(original.table_schema().file_schema());
         let decoder = CsvBatchDecoder::try_new(schema, projection.file_indices.clone(), options, *batch_rows)?;
         let store = Arc::clone(&self.store);
+        let scanned_bytes = self.scanned_bytes.clone();
         Ok(Box::pin(async move {
             let mut request = GetOptions::default();
             if let Some(range) = &file.range {
@@ -113,7 +120,7 @@ impl FileOpener for CsvFileOpener {
                 }
                 request.range = Some((start..end).into());
             }
-            let chunks = store.get_opts(&file.object_meta.location, request).await?.into_stream().fuse();
+            let chunks = pinned::stream_counted(store.as_ref(), &file.object_meta, request, scanned_bytes).await?.fuse();
             let batches = stream::try_unfold((decoder, chunks), |(mut decoder, mut chunks)| async move {
                 loop {
                     let batch = decoder.next_batch()?;

@@ -10,6 +10,7 @@ use datafusion::common::{DataFusionError, Result, Statistics};
 use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -18,6 +19,7 @@ use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 use sheaf_formats::batches::new_batch;
 
+use super::row_source::count_scanned_bytes;
 use crate::size_estimate::estimate_row_width;
 use crate::unary;
 use crate::unary::unknown_partitioning;
@@ -49,6 +51,7 @@ pub struct ReadFilesExec {
     input: Arc<dyn ExecutionPlan>,
     spec: ReadFilesSpec,
     properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
 }
 
 impl ReadFilesExec {
@@ -62,7 +65,7 @@ impl ReadFilesExec {
             input.properties().emission_type,
             input.properties().boundedness,
         ));
-        Ok(Self { input, spec, properties })
+        Ok(Self { input, spec, properties, metrics: ExecutionPlanMetricsSet::new() })
     }
 
     /// Returns the serialized form.
@@ -88,6 +91,10 @@ impl ExecutionPlan for ReadFilesExec {
         &self.properties
     }
 
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
         let (schema, spec) = (self.schema(), &self.spec);
         let mut statistics = Statistics::new_unknown(&schema);
@@ -101,8 +108,11 @@ impl ExecutionPlan for ReadFilesExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let store = context.runtime_env().object_store(ObjectStoreUrl::parse(&self.spec.store_url)?)?;
         let (schema, columns) = (self.schema(), self.spec.columns.clone());
+        let scanned_bytes = count_scanned_bytes(&self.metrics, partition);
         let listings = self.input.execute(partition, context)?;
-        let rows = listings.and_then(move |listing| read_rows(Arc::clone(&store), listing, columns.clone(), Arc::clone(&schema)));
+        let rows = listings.and_then(move |listing| {
+            read_rows(Arc::clone(&store), listing, columns.clone(), Arc::clone(&schema), scanned_bytes.clone())
+        });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
     }
 }
@@ -112,18 +122,19 @@ async fn read_rows(
     listing: RecordBatch,
     columns: Vec<usize>,
     schema: SchemaRef,
+    scanned_bytes: Count,
 ) -> Result<RecordBatch> {
     let mut arrays = Vec::with_capacity(columns.len());
     for column in columns {
         arrays.push(match column {
-            CONTENT_COLUMN => read_contents(&store, &listing).await?,
+            CONTENT_COLUMN => read_contents(&store, &listing, &scanned_bytes).await?,
             _ => Arc::clone(listing.column(column)),
         });
     }
     new_batch(&schema, arrays, listing.num_rows())
 }
 
-async fn read_contents(store: &Arc<dyn ObjectStore>, listing: &RecordBatch) -> Result<ArrayRef> {
+async fn read_contents(store: &Arc<dyn ObjectStore>, listing: &RecordBatch, scanned_bytes: &Count) -> Result<ArrayRef> {
     let (mut reads, mut total_bytes) = (Vec::new(), 0);
     for row in 0..listing.num_rows() {
         let path = listing.column(CONTENT_COLUMN).as_string::<i32>().value(row);
@@ -135,6 +146,7 @@ async fn read_contents(store: &Arc<dyn ObjectStore>, listing: &RecordBatch) -> R
     let mut contents = BinaryBuilder::with_capacity(listing.num_rows(), total_bytes);
     let mut files = stream::iter(reads).buffered(CONCURRENT_READS).boxed();
     while let Some(content) = files.try_next().await? {
+        scanned_bytes.add(content.len());
         contents.append_value(content);
     }
     Ok(Arc::new(contents.finish()))

@@ -18,7 +18,7 @@ use datafusion::datasource::source::DataSourceExec;
 use datafusion::datasource::table_schema::TableSchema;
 use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::physical_expr::projection::ProjectionExprs;
-use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder};
 use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStore;
@@ -56,9 +56,15 @@ impl RowSource {
 }
 
 impl FileSource for RowSource {
-    fn create_file_opener(&self, store: Arc<dyn ObjectStore>, config: &FileScanConfig, _: usize) -> Result<Arc<dyn FileOpener>> {
+    fn create_file_opener(
+        &self,
+        store: Arc<dyn ObjectStore>,
+        config: &FileScanConfig,
+        partition: usize,
+    ) -> Result<Arc<dyn FileOpener>> {
         let schema = Arc::new(self.table.file_schema().project(&self.projection.file_indices)?);
-        let opener = RowFileOpener { reader: self.reader, url: config.object_store_url.clone(), store, schema };
+        let scanned_bytes = count_scanned_bytes(&self.metrics, partition);
+        let opener = RowFileOpener { reader: self.reader, url: config.object_store_url.clone(), store, schema, scanned_bytes };
         ProjectionOpener::try_new(self.projection.clone(), Arc::new(opener), self.table.file_schema())
     }
 
@@ -112,15 +118,18 @@ struct RowFileOpener {
     store: Arc<dyn ObjectStore>,
     /// The columns to read.
     schema: SchemaRef,
+    scanned_bytes: Count,
 }
 
 impl FileOpener for RowFileOpener {
     fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
         let (store, reader, schema) = (Arc::clone(&self.store), self.reader, Arc::clone(&self.schema));
         let name = pinned::original_location(&self.url, &file.object_meta.location);
+        let scanned_bytes = self.scanned_bytes.clone();
         Ok(Box::pin(async move {
             let range = file.range.as_ref().map(|range| range.start as u64..range.end as u64);
-            let bytes = FileBytes::from_object(store, file.object_meta, name.clone()).await?.with_scan_range(range);
+            let bytes =
+                FileBytes::from_object(store, file.object_meta, name.clone(), scanned_bytes).await?.with_scan_range(range);
             let rows = formats::read_with_schema(reader, name, bytes, schema);
             Ok(rows.map_err(|error| DataFusionError::External(Box::new(error))).boxed())
         }))
@@ -146,6 +155,11 @@ pub fn from_serializable_scan(node: &dyn ExecutionPlan, format: TableFormat) -> 
     let source = config.file_source();
     let projection = source.projection().ok_or_else(not_a_scan)?;
     replace_source(config, &RowSource::try_new(format, source.table_schema().clone())?, projection)
+}
+
+/// Adds the counter of the bytes that a scan fetches, under the name that DataFusion's Parquet scan uses.
+pub(super) fn count_scanned_bytes(metrics: &ExecutionPlanMetricsSet, partition: usize) -> Count {
+    MetricBuilder::new(metrics).counter("bytes_scanned", partition)
 }
 
 /// Returns the scan configuration of a node, if it is a file scan.
