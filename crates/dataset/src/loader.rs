@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, UInt32Array, new_null_array};
 use arrow::compute::take;
@@ -20,6 +20,7 @@ use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_formats::table::{TablePartitions, row_position};
 use sheaf_formats::{rowid, table, text, types};
 use sheaf_numeric::hash::FileRowIds;
+use sheaf_sql::row_group_pruning::RowGroupPruner;
 use sheaf_sql::rowwise::RowwiseQuery;
 use sheaf_sql::session::create_session;
 use sheaf_sql::sql::{self, SqlTable};
@@ -311,6 +312,8 @@ pub struct UnitLoader {
     /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
     /// counted.
     count_query: OnceCell<Arc<CompiledPrepare>>,
+    /// The test of row groups against the filter of that query.
+    pruner: OnceLock<Option<RowGroupPruner>>,
 }
 
 /// The files that a loader has opened.
@@ -333,6 +336,7 @@ impl UnitLoader {
             open_files: Mutex::default(),
             text_decoders: text::DecoderPool::default(),
             count_query: OnceCell::new(),
+            pruner: OnceLock::new(),
         }
     }
 
@@ -431,6 +435,15 @@ impl UnitLoader {
         if query.query.excludes(&self.partition_values(query, self.files.load_file(unit.file).await?)) {
             return Ok(0);
         }
+        if self.dataset.source == DatasetSource::Parquet
+            && let Some(pruner) = self.pruner.get_or_init(|| query.query.create_pruner())
+        {
+            let (file, group) = self.open_unit(&unit).await?;
+            if pruner.excludes(&file, group) {
+                return Ok(0);
+            }
+        }
+
         let mut batches = self.load_all(query, unit).await?;
         let mut rows = 0;
         while let Some(batch) = batches.next().await? {

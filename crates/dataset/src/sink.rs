@@ -161,7 +161,7 @@ async fn read_units(
     sender: &mpsc::Sender<RecordBatch>,
 ) -> Result<(), DataError> {
     let loader = UnitLoader::new(Arc::new(dataset.clone()), stores.clone());
-    for unit in &dataset.units {
+    for unit in dataset.units.iter().filter(|unit| unit.rows > 0) {
         let mut batches = loader.load_all(prepare, *unit).await?;
         while let Some(prepared) = batches.next().await? {
             if sender.send(prepared.batch).await.is_err() {

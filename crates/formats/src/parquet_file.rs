@@ -43,6 +43,7 @@ use crate::batches::{BATCH_ROWS, as_string_dictionary, cast_strict};
 use crate::{nested, types};
 use byte_column::{ByteColumnReader, is_dictionary_encoding};
 use chunks::{FetchedChunks, locate_rows};
+pub use footer_stats::has_misleading_statistics;
 pub(crate) use footer_task::FooterTask;
 pub(crate) use large_footer::LargeFooterTask;
 use rebase::CalendarRebase;

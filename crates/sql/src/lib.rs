@@ -30,6 +30,7 @@ pub mod recursion;
 mod rejection;
 mod relations;
 mod restore_schema;
+pub mod row_group_pruning;
 mod row_numbers;
 pub mod rowwise;
 pub mod scan;

@@ -12,21 +12,24 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array, new_null_array};
 use arrow::compute::{filter, filter_record_batch, prep_null_mask_filter};
 use arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, DFSchema, DataFusionError, ScalarValue};
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Projection};
 use datafusion::physical_expr::expressions::Column as PhysicalColumn;
 use datafusion::physical_expr::utils::collect_columns;
-use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
+use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, create_physical_expr};
 use datafusion::prelude::SessionContext;
 use sheaf_errors::JobError;
 use sheaf_formats::batches::{cast_strict, new_batch, prepared_schema};
 use sheaf_formats::types;
 use sheaf_storage::error::DataError;
 
+use crate::row_group_pruning::RowGroupPruner;
 use crate::short_circuit::{guard_predicate, guard_value};
 use crate::sql;
+use crate::traversal::TreeTraversal;
 pub use lookup::{LookupJoin, has_only_joins};
 
 /// A compiled row-wise query.
@@ -37,7 +40,7 @@ pub struct RowwiseQuery {
     /// The name of the table, unless the query was compiled without a plan.
     table: String,
     input: SchemaRef,
-    /// The conjuncts of the filter that directly follows the table scan.
+    /// The conjuncts of the filter that follows the table scan, over the scanned columns.
     scan_predicates: Vec<Arc<dyn PhysicalExpr>>,
     steps: Vec<RowwiseStep>,
     /// Schema of the prepared columns that the query returns.
@@ -179,6 +182,11 @@ impl RowwiseQuery {
         })
     }
 
+    /// Returns a test of Parquet row groups, unless their statistics cannot decide any part of the filter.
+    pub fn create_pruner(&self) -> Option<RowGroupPruner> {
+        RowGroupPruner::try_new(&conjunction_opt(self.scan_predicates.iter().cloned())?, &self.input)
+    }
+
     /// Returns, for each output, the position of the input that it copies, if no expression or join reads that input.
     pub fn find_copied_inputs(&self) -> Vec<Option<usize>> {
         let mut origins: Vec<Option<usize>> = (0..self.source_columns.len()).map(Some).collect();
@@ -252,10 +260,17 @@ impl RowwiseQuery {
             _ if crate::inlining_barrier::is_barrier(plan) => self.add_steps(plan.inputs()[0], probe_table, path),
             LogicalPlan::Filter(node) => {
                 self.add_steps(&node.input, probe_table, path)?;
-                if self.steps.is_empty() {
-                    let compile = |e: &Expr| to_physical(e, node.input.schema());
-                    self.scan_predicates =
-                        split_conjunction(&node.predicate).into_iter().map(compile).collect::<Result<_, _>>()?;
+                let scan_filter = match (&self.steps[..], node.input.as_ref()) {
+                    ([], scan) => Some((node.predicate.clone(), scan)),
+                    // This projection computes the common subexpressions of the filter.
+                    ([_], LogicalPlan::Projection(common)) => {
+                        Some((inline_columns(&node.predicate, common)?, common.input.as_ref()))
+                    }
+                    _ => None,
+                };
+                if let Some((predicate, scan)) = scan_filter {
+                    let conjuncts = split_conjunction(&predicate).into_iter().filter(|conjunct| !conjunct.is_volatile());
+                    self.scan_predicates = conjuncts.map(|e| to_physical(e, scan.schema())).collect::<Result<_, _>>()?;
                 }
                 let predicate = guard_predicate(node.predicate.clone(), node.input.schema())?;
                 self.steps.push(RowwiseStep::Filter(to_physical(&predicate, node.input.schema())?));
@@ -320,6 +335,15 @@ fn evaluate_predicate(predicate: &dyn PhysicalExpr, batch: &RecordBatch) -> Resu
     let mask = value.as_any().downcast_ref::<BooleanArray>();
     let mask = mask.ok_or_else(|| DataFusionError::Plan("the predicate is not a boolean".to_owned()))?;
     Ok(if mask.null_count() > 0 { prep_null_mask_filter(mask) } else { mask.clone() })
+}
+
+/// Replaces the columns of a projection in `expr` by their definitions.
+fn inline_columns(expr: &Expr, projection: &Projection) -> Result<Expr, DataFusionError> {
+    let inlined = expr.clone().transform_up(|part| {
+        let Expr::Column(column) = &part else { return Ok(Transformed::no(part)) };
+        Ok(Transformed::yes(projection.expr[projection.schema.index_of_column(column)?].clone().unalias()))
+    });
+    inlined.data()
 }
 
 fn to_physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {

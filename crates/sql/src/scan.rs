@@ -5,8 +5,7 @@
 //! object stores. They give the same types, nulls and errors as Sheaf's own readers.
 //!
 //! * The path of each file includes its pinned version ([`pinned`]), so reading a changed file fails in every process.
-//! * Parquet row groups are pruned by their statistics only if the query reads no float column: NaN is greater than all
-//!   numbers, but min and max statistics ignore it. Pruning depends only on the footers and the query.
+//! * A Parquet scan carries its filter, by which a task [prunes row groups](crate::row_group_pruning).
 //! * CSV columns are scanned as strings and parsed by `from_text` above the scan. DataFusion's typed CSV scan parses
 //!   numbers and timestamps differently, and loses the null marker when a plan is serialized. Unlike in Sheaf's own
 //!   reader, a parse error names the column and the value but not the file and the record.
@@ -25,7 +24,7 @@ mod statistics;
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, AsArray};
@@ -235,13 +234,6 @@ impl PinnedTableProvider {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
-        let filter_columns = filters.iter().flat_map(|filter| filter.column_refs()).map(|c| self.schema.index_of(&c.name));
-        let filter_columns = filter_columns.collect::<Result<BTreeSet<_>, _>>()?;
-        // Prune only if every column that the query reads has reliable statistics.
-        let prune = columns
-            .iter()
-            .chain(&filter_columns)
-            .all(|i| self.properties.prunable[*i] || self.columns[*i].kind == types::ROW_POSITION);
         let cache = state.runtime_env().cache_manager.get_file_metadata_cache();
         let store = state.runtime_env().object_store(&self.url)?;
         let by_name = columns_by_name(&self.columns);
@@ -260,9 +252,9 @@ impl PinnedTableProvider {
             None => Arc::clone(field),
         };
         let mut source = ParquetSource::new(self.scan_schema(to_stored_field))
-            .with_table_parquet_options(parquet_options(state, prune))
+            .with_table_parquet_options(parquet_options(state))
             .with_parquet_file_reader_factory(Arc::new(CachedParquetFileReaderFactory::new(store, cache)));
-        if let Some(predicate) = conjunction(filters.iter().cloned()).filter(|_| prune) {
+        if let Some(predicate) = conjunction(filters.iter().cloned()) {
             let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
             source = source.with_predicate(state.create_physical_expr(predicate, &schema)?);
         }
@@ -411,14 +403,14 @@ fn columns_by_name(columns: &[ColumnSpec]) -> HashMap<&str, &ColumnSpec> {
 }
 
 /// Returns the Parquet options for a scan. INT96 timestamps are read as microseconds, as in Sheaf's own reader, and
-/// statistics, page indexes and Bloom filters are used only if `prune` is set.
-fn parquet_options(state: &dyn Session, prune: bool) -> TableParquetOptions {
+/// statistics, page indexes and Bloom filters are left to [`crate::row_group_pruning`].
+fn parquet_options(state: &dyn Session) -> TableParquetOptions {
     let mut global = state.config_options().execution.parquet.clone();
     global.coerce_int96 = Some("us".to_owned());
     global.coerce_int96_tz = None;
     global.pushdown_filters = false;
-    global.pruning = prune;
-    global.enable_page_index = prune;
-    global.bloom_filter_on_read = prune;
+    global.pruning = false;
+    global.enable_page_index = false;
+    global.bloom_filter_on_read = false;
     TableParquetOptions { global, ..TableParquetOptions::default() }
 }

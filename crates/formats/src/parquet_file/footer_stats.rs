@@ -47,7 +47,7 @@ impl FooterStats {
         let columns = file.schema().fields().iter().enumerate().map(|(index, field)| ColumnSummary {
             nulls: count_nulls(file.metadata(), index),
             has_reliable_statistics: types::source_type(field.data_type()).is_some()
-                && !has_misleading_statistics(file.metadata(), index),
+                && !list_chunks(file.metadata(), index).any(has_misleading_statistics),
         });
         let ranges = (0..file.schema().fields().len()).map(|index| find_range(file, index)).collect();
         Self {
@@ -91,9 +91,7 @@ fn find_range(file: &ParquetFile, column: usize) -> ValueRange {
             _ => ValueRange::Fits,
         }
     };
-    let leaves = find_leaves(file.metadata(), column);
-    let chunks = file.metadata().row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
-    chunks.map(chunk_range).max().unwrap_or(ValueRange::Fits)
+    list_chunks(file.metadata(), column).map(chunk_range).max().unwrap_or(ValueRange::Fits)
 }
 
 /// Returns the null count of a column in one file, if the column is not nested and every row group records it.
@@ -106,10 +104,18 @@ fn count_nulls(footer: &ParquetMetaData, column: usize) -> Option<u64> {
         .try_fold(0u64, |nulls, group| nulls.checked_add(group.column(leaf).statistics()?.null_count_opt()?))
 }
 
-/// Returns whether a row group has bounds in the deprecated format, whose order is undefined, or has no null count, which
+/// Returns whether a chunk has bounds whose order is undefined, as in the deprecated format, or has no null count, which
 /// DataFusion treats as zero.
-fn has_misleading_statistics(footer: &ParquetMetaData, column: usize) -> bool {
+pub fn has_misleading_statistics(chunk: &ColumnChunkMetaData) -> bool {
+    chunk.statistics().is_some_and(|statistics| {
+        // A chunk without bounds, such as one of nulls, is reported as deprecated too.
+        let has_bounds = statistics.min_bytes_opt().is_some() || statistics.max_bytes_opt().is_some();
+        let is_unordered = statistics.is_min_max_deprecated() || chunk.column_type() == PhysicalType::INT96;
+        (has_bounds && is_unordered) || statistics.null_count_opt().is_none()
+    })
+}
+
+fn list_chunks(footer: &ParquetMetaData, column: usize) -> impl Iterator<Item = &ColumnChunkMetaData> {
     let leaves = find_leaves(footer, column);
-    let mut chunks = footer.row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
-    chunks.any(|chunk| chunk.statistics().is_some_and(|s| s.is_min_max_deprecated() || s.null_count_opt().is_none()))
+    footer.row_groups().iter().flat_map(move |group| &group.columns()[leaves.clone()])
 }

@@ -17,7 +17,9 @@ use super::sliding::{restrict_window_to_marked_rows, substitute_sliding_window};
 use super::string_view_filter::substitute_string_view_filter;
 use super::timestamp_arithmetic::substitute_timestamp_arithmetic;
 use super::unnest_input::split_unnest_input;
+use crate::row_group_pruning::enable_pruning;
 use crate::scan::csv_source::substitute_csv_scan;
+use crate::scan::row_source::file_scan_config;
 use crate::traversal::TreeTraversal;
 
 /// The minimum number of rows per batch after a cross join.
@@ -38,6 +40,7 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
             .or(split_unnest_input(&node)?)
             .or_else(|| substitute_list_window(&node))
             .or_else(|| substitute_timestamp_arithmetic(&node))
+            .or_else(|| enable_pruning(file_scan_config(node.as_ref())?))
             .or_else(|| substitute_csv_scan(node.as_ref()));
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;

@@ -19,8 +19,7 @@ use sheaf_storage::error::DataError;
 pub(super) struct ScanProperties {
     /// The exact row count, and estimates for the columns.
     pub(super) statistics: Statistics,
-    /// For each column, whether its min and max statistics are safe to prune by. They are not for floats, because they
-    /// ignore NaN, nor for strings from old writers.
+    /// For each column, whether a Parquet scan is given the filters on it.
     pub(super) prunable: Vec<bool>,
     /// Whether a reader can start at any line of a file.
     pub(super) splittable: bool,
@@ -39,27 +38,28 @@ pub(super) fn scan_properties(
         return Ok(properties);
     }
     let schema = types::schema(columns);
-    match file_stats {
-        TableFileStats::Parquet(footers) if partition_columns == 0 => parquet_scan_properties(footers, &schema),
-        TableFileStats::Parquet(footers) => {
-            Ok(ScanProperties::from_row_count(footers.rows(), &schema, /* splittable */ true))
-        }
-        TableFileStats::Rows { rows } => Ok(ScanProperties::from_row_count(*rows, &schema, /* splittable */ true)),
-        TableFileStats::Text { rows, splittable, .. } => Ok(ScanProperties::from_row_count(*rows, &schema, *splittable)),
-    }
+    let from_row_count = |rows: u64| Statistics {
+        num_rows: usize::try_from(rows).map_or(Precision::Absent, Precision::Exact),
+        ..Statistics::new_unknown(&schema)
+    };
+    let (statistics, splittable) = match file_stats {
+        TableFileStats::Parquet(footers) if partition_columns == 0 => (merge_footer_statistics(footers, &schema)?, true),
+        TableFileStats::Parquet(footers) => (from_row_count(footers.rows()), true),
+        TableFileStats::Rows { rows } => (from_row_count(*rows), true),
+        TableFileStats::Text { rows, splittable, .. } => (from_row_count(*rows), *splittable),
+    };
+
+    let is_prunable = |(index, column): (usize, &ColumnSpec)| {
+        let data_type = schema.field(index).data_type();
+        let is_ordered = !data_type.is_floating() && !data_type.is_null() && !data_type.is_nested();
+        let is_converted = [types::UNMARKED_UTF8, types::UUID].contains(&column.kind.as_str());
+        let summary = if let TableFileStats::Parquet(footers) = file_stats { footers.columns.get(index) } else { None };
+        is_ordered && !is_converted && summary.is_none_or(|summary| summary.has_reliable_statistics)
+    };
+    Ok(ScanProperties { statistics, prunable: columns.iter().enumerate().map(is_prunable).collect(), splittable })
 }
 
-impl ScanProperties {
-    /// Returns properties with a row count and no column statistics.
-    fn from_row_count(rows: u64, schema: &SchemaRef, splittable: bool) -> Self {
-        let num_rows = usize::try_from(rows).map_or(Precision::Absent, Precision::Exact);
-        let statistics = Statistics { num_rows, ..Statistics::new_unknown(schema) };
-        Self { statistics, prunable: vec![false; schema.fields().len()], splittable }
-    }
-}
-
-/// Merges the statistics of the Parquet footers, and determines which columns can be used for pruning.
-fn parquet_scan_properties(footers: &FooterSummary, schema: &SchemaRef) -> Result<ScanProperties, DataError> {
+fn merge_footer_statistics(footers: &FooterSummary, schema: &SchemaRef) -> Result<Statistics, DataError> {
     let per_file = footers.iter().map(|file| file_statistics(file, schema)).collect::<Result<Vec<_>, _>>();
     let merged = per_file.and_then(|per_file| match per_file.is_empty() {
         true => Ok(Statistics::new_unknown(schema)),
@@ -71,11 +71,7 @@ fn parquet_scan_properties(footers: &FooterSummary, schema: &SchemaRef) -> Resul
     if sampled_rows < footers.rows() {
         extrapolate(&mut statistics, footers, sampled_rows);
     }
-    let prunable = schema.fields().iter().enumerate().map(|(i, field)| {
-        let is_ordered = !field.data_type().is_floating() && !field.data_type().is_null() && !field.data_type().is_nested();
-        is_ordered && footers.columns.get(i).is_some_and(|column| column.has_reliable_statistics)
-    });
-    Ok(ScanProperties { statistics, prunable: prunable.collect(), splittable: true })
+    Ok(statistics)
 }
 
 /// Scales the statistics of the sampled footers up to the whole table. The bounds remain those of the sample.
