@@ -3,6 +3,7 @@
 mod list_window;
 mod operator_substitution;
 mod runtime_filter;
+mod scan_order;
 mod sequential_union;
 mod sliding;
 mod string_view_filter;
@@ -26,6 +27,7 @@ pub use crate::workarounds::reset_equivalence_properties::ENSURE_REQUIREMENTS_RU
 pub use crate::workarounds::reset_equivalence_properties::ResetEquivalencesExec;
 use crate::workarounds::reset_equivalence_properties::with_property_resets;
 pub use operator_substitution::substitute_operators;
+pub use scan_order::is_in_scan_order;
 pub use sequential_union::SequentialUnionExec;
 use sequential_union::SequentialUnionRule;
 
@@ -46,6 +48,7 @@ pub fn rules() -> PhysicalRules {
     rules.retain(|rule| rule.name() != SORT_PUSHDOWN_RULE);
     rules.insert(position_after_join_selection(&rules), Arc::new(SequentialUnionRule));
     rules.insert(position_after_join_selection(&rules), Arc::new(DeclareRequirementsRule));
+    rules.insert(0, Arc::new(scan_order::FirstRowsRule));
     rules.insert(0, Arc::new(RenumberLambdaVariablesRule));
     rules.into_iter().map(|rule| Arc::new(DeadlineRule(rule)) as _).collect()
 }

@@ -13,6 +13,7 @@ use datafusion::physical_plan::joins::CrossJoinExec;
 
 use super::list_window::substitute_list_window;
 use super::runtime_filter::add_runtime_filters;
+use super::scan_order::skip_sort;
 use super::sliding::{restrict_window_to_marked_rows, substitute_sliding_window};
 use super::string_view_filter::substitute_string_view_filter;
 use super::timestamp_arithmetic::substitute_timestamp_arithmetic;
@@ -28,10 +29,11 @@ const BATCH_ROWS: usize = 8192;
 /// Returns `plan` with faster operators substituted where possible.
 pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let substituted = plan.transform_up(|node| {
-        let substituted = match substitute_sliding_window(&node).or_else(|| coalesce_cross_join(&node)) {
-            Some(substituted) => Some(substituted),
-            None => restrict_window_to_marked_rows(&node)?.or(add_runtime_filters(&node)?),
-        };
+        let substituted =
+            match substitute_sliding_window(&node).or_else(|| coalesce_cross_join(&node)).or_else(|| skip_sort(&node)) {
+                Some(substituted) => Some(substituted),
+                None => restrict_window_to_marked_rows(&node)?.or(add_runtime_filters(&node)?),
+            };
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;
     // This is a second pass, because the first matches filters to windows through the original `ProjectionExec` nodes.
