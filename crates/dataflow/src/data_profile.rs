@@ -1,18 +1,19 @@
 //! Data profiling in a single process: per-column statistics, and each column's association with a target.
 //!
 //! [`DataProfiler`] profiles the *prepared rows* of a job, the result of its `prepare` query, by running the cluster's
-//! distributed algorithms locally. Rows are streamed instead of held in memory, with one pass for every 64 columns. The
-//! same rows in the same order always give the same statistics.
+//! distributed algorithms locally. Rows are streamed instead of held in memory. One pass counts them, a second profiles
+//! all columns, and a third runs the optional analyses that need those profiles. The same rows in the same order always
+//! give the same statistics.
 
 mod extra_pass;
 mod nested_columns;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 use serde_json::json;
@@ -36,6 +37,7 @@ use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSourc
 use crate::features::FeatureType;
 use crate::prepared::PreparedShard;
 use crate::target::{TargetKind, TargetSpec};
+use extra_pass::ExtraPass;
 pub use extra_pass::{ColumnHistogram, WeightedSummary};
 
 /// Number of rows processed as one shard.
@@ -52,6 +54,9 @@ const RARE_CLASS_FRACTION: f64 = 0.01;
 const MOSTLY_MISSING_FRACTION: f64 = 0.95;
 /// Fraction of distinct values from which a column is reported as an identifier.
 const IDENTIFIER_DISTINCT_FRACTION: f64 = 0.97;
+
+/// For each row, the hash of its other columns and the hash of its target.
+type RowHashes = Vec<(u128, u64)>;
 
 /// The profile of a dataset.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -126,8 +131,7 @@ impl DataProfiler<'_> {
     /// # Errors
     /// Returns an error if the rows cannot be read or the target column does not exist.
     pub async fn compute_profile(&self, options: &DataProfileOptions) -> Result<DataProfileReport, DataError> {
-        let row_count_and_schema = self.count_rows().await?;
-        let (rows, schema) = row_count_and_schema;
+        let (rows, schema, row_hashes) = self.count_rows(options).await?;
         let typed_columns: Vec<(String, FeatureType)> = schema
             .fields()
             .iter()
@@ -148,7 +152,7 @@ impl DataProfiler<'_> {
             EncodingSpec { outputs: typed_columns.iter().map(to_output).collect(), ..EncodingSpec::new(typed_columns.clone()) };
         // The `draw` parameter configures the sampling of rows.
         let params = json!({"draw": ProfileSampler { seed: 0, rows, edges: 0 }});
-        let profile = self.run_program(&encoding, "profile", params).await?;
+        let profile = self.run_program(&encoding, "profile", params, None).await?;
         let profile: ProfileOutput = serde_json::from_value(profile).map_err(|e| DataError::internal("profile", e))?;
         let mut columns = profile.columns;
         let types: BTreeMap<&String, FeatureType> = typed_columns.iter().map(|(name, ty)| (name, *ty)).collect();
@@ -160,12 +164,22 @@ impl DataProfiler<'_> {
         report
             .warnings
             .extend(skipped.iter().map(|(name, ty)| format!("`{name}` is a {} column and is not profiled", ty.name())));
+
+        let mut extra_pass = ExtraPass::plan(options, self.job.columns.time.as_ref(), &typed_columns, &report)?;
         if let Some(target) = &options.target {
-            self.add_target_associations(target, &typed_columns, &mut report).await?;
+            self.add_target_associations(target, &typed_columns, extra_pass.as_mut(), &mut report).await?;
         }
-        self.run_extra_pass(options, &typed_columns, &mut report).await?;
+        if let Some(mut pass) = extra_pass {
+            if !pass.has_rows {
+                let mut reader = self.read_rows().await?;
+                while let Some(batch) = reader.next().await? {
+                    pass.update(&batch)?;
+                }
+            }
+            pass.report(options, &mut report);
+        }
         if options.duplicates {
-            self.count_duplicates(options.target.as_deref(), &schema, &mut report).await?;
+            Self::count_duplicates(row_hashes, options.target.as_deref(), &mut report);
         }
         Ok(report)
     }
@@ -175,59 +189,73 @@ impl DataProfiler<'_> {
         nested_columns::expand(self.runner.prepared_rows(self.job.expand_sql()?.sql(), self.now_ns, None).await?)
     }
 
-    /// Returns the number of rows and their schema.
-    async fn count_rows(&self) -> Result<(u64, SchemaRef), DataError> {
+    /// Returns the number of rows, their schema, and their hashes if duplicates are requested.
+    async fn count_rows(&self, options: &DataProfileOptions) -> Result<(u64, SchemaRef, RowHashes), DataError> {
         let mut reader = self.read_rows().await?;
-        let (schema, mut rows) = (Arc::clone(&reader.schema), 0);
+        let schema = Arc::clone(&reader.schema);
+        let target_index = options.target.as_ref().and_then(|target| schema.index_of(target).ok());
+        let other_columns: Vec<usize> = (0..schema.fields().len()).filter(|index| Some(*index) != target_index).collect();
+
+        let mut rows = 0;
+        let mut row_hashes = RowHashes::new();
         while let Some(batch) = reader.next().await? {
             rows += batch.num_rows() as u64;
+            if options.duplicates {
+                let hashes = hash_rows(&batch, &other_columns)?;
+                let targets = target_index.map(|target_index| hash_rows(&batch, &[target_index])).transpose()?;
+                let target_hash = |row: usize| targets.as_ref().map_or(0, |targets| targets[row] as u64);
+                row_hashes.extend(hashes.into_iter().enumerate().map(|(row, hash)| (hash, target_hash(row))));
+            }
         }
-        Ok((rows, schema))
+        Ok((rows, schema, row_hashes))
     }
 
-    /// Runs the distributed algorithm named `program` over all rows in this process and returns its result.
+    /// Runs all steps of the distributed algorithm named `program` in one pass, which also feeds `extra_pass`. The input of a
+    /// step must not depend on the rows.
     async fn run_program(
         &self,
         encoding: &EncodingSpec,
         program: &str,
         params: serde_json::Value,
+        mut extra_pass: Option<&mut ExtraPass>,
     ) -> Result<serde_json::Value, DataError> {
         let to_data_error = |e: sheaf_errors::LearnError| DataError::input(program, e.to_string());
         let spec = ProgramSpec { name: program.to_owned(), params, schema: encoding.schema() };
         let program: Arc<dyn DistributedProgram> = Arc::from(registry::build(&spec).map_err(to_data_error)?);
-        let mut state = program.start().map_err(to_data_error)?;
-        // Each iteration runs one step of the algorithm, which is one pass over the rows.
-        loop {
-            let step_input = Arc::new(program.step_input(&state).map_err(to_data_error)?);
-            let reader = self.read_rows().await?;
-            let compiled = Arc::new(encoding.compile(Arc::clone(&reader.schema), &self.execution.create_session(self.now_ns))?);
-            let (schema, threads) = (Arc::clone(&reader.schema), std::thread::available_parallelism().map_or(1, usize::from));
-            let partials = into_shards(reader.rows, schema).map(|shard| {
-                let (program, step_input, encoding) = (Arc::clone(&program), Arc::clone(&step_input), Arc::clone(&compiled));
-                async move {
-                    let partial =
-                        tokio::task::spawn_blocking(move || compute_partial(&*program, &step_input, &encoding, &shard?)).await;
-                    partial.map_err(|e| DataError::internal("profile", e))?
-                }
-            });
-            let mut partials = Box::pin(partials.buffered(threads));
-            // Merge the partial results along the same fixed binary tree as a cluster does, so that floating-point sums
-            // are identical. The result does not depend on the tree's size.
-            let mut merger = ReductionTreeMerger::new(u32::MAX);
-            let mut index = 0;
-            while let Some(partial) = partials.next().await {
-                merger.insert(ReductionBlock { level: 0, index }, partial?, |a, b| program.merge(a, b)).map_err(to_data_error)?;
-                index += 1;
+        let step_inputs = Arc::new(list_step_inputs(&*program).map_err(to_data_error)?);
+        let reader = self.read_rows().await?;
+        let compiled = Arc::new(encoding.compile(Arc::clone(&reader.schema), &self.execution.create_session(self.now_ns))?);
+        let partials = into_shards(reader.rows, reader.schema).map(|shard| {
+            let shard =
+                shard.and_then(|shard| extra_pass.as_mut().map_or(Ok(()), |pass| pass.update(&shard.batch)).map(|()| shard));
+            let (program, step_inputs, encoding) = (Arc::clone(&program), Arc::clone(&step_inputs), Arc::clone(&compiled));
+            async move {
+                let partials = tokio::task::spawn_blocking(move || compute_partials(&*program, &step_inputs, &encoding, &shard?));
+                partials.await.map_err(|e| DataError::internal("profile", e))?
             }
+        });
+        let mut partials = Box::pin(partials.buffered(std::thread::available_parallelism().map_or(1, usize::from)));
+
+        // Merge the partial results along the same fixed binary tree as a cluster does, so that floating-point sums
+        // are identical. The result does not depend on the tree's size.
+        let mut mergers: Vec<_> = (0..step_inputs.len()).map(|_| ReductionTreeMerger::new(u32::MAX)).collect();
+        let mut index = 0;
+        while let Some(by_step) = partials.next().await {
+            for (merger, partial) in mergers.iter_mut().zip(by_step?) {
+                merger.insert(ReductionBlock { level: 0, index }, partial, |a, b| program.merge(a, b)).map_err(to_data_error)?;
+            }
+            index += 1;
+        }
+
+        let mut state = program.start().map_err(to_data_error)?;
+        for merger in mergers {
             let mut total: Option<ErasedPartial> = None;
             for (_, block_partial) in merger.into_blocks().into_iter().rev() {
                 total = merge_optional(total, block_partial, |a, b| program.merge(a, b)).map_err(to_data_error)?;
             }
-            drop(partials);
-            if program.update(&mut state, total).map_err(to_data_error)? == AlgorithmProgress::Done {
-                return program.finish(state).map_err(to_data_error);
-            }
+            program.update(&mut state, total).map_err(to_data_error)?;
         }
+        program.finish(state).map_err(to_data_error)
     }
 
     /// Measures the association of every other column with the target, and warns about missing labels, rare classes and
@@ -236,6 +264,7 @@ impl DataProfiler<'_> {
         &self,
         target: &str,
         typed_columns: &[(String, FeatureType)],
+        extra_pass: Option<&mut ExtraPass>,
         report: &mut DataProfileReport,
     ) -> Result<(), DataError> {
         let profile = report.columns.iter().find(|column| column.name == target);
@@ -278,13 +307,12 @@ impl DataProfiler<'_> {
             return Ok(());
         }
         // Measure a string column only if it has few categories, with more than ten rows per category on average.
-        let is_low_cardinality = |name: &str| {
-            report.columns.iter().any(|c| c.name == name && c.distinct <= MAX_CATEGORIES / 2 && c.distinct * 10 < c.rows)
-        };
+        let categorical = report.columns.iter().filter(|c| c.distinct <= MAX_CATEGORIES / 2 && c.distinct * 10 < c.rows);
+        let categorical: BTreeSet<&String> = categorical.map(|column| &column.name).collect();
         let to_output = |(name, ty): &(String, FeatureType)| match ty {
             _ if name == target => None,
             FeatureType::Text => {
-                is_low_cardinality(name).then(|| EncodedOutput { name: name.clone(), source: OutputSource::Text(name.clone()) })
+                categorical.contains(name).then(|| EncodedOutput { name: name.clone(), source: OutputSource::Text(name.clone()) })
             }
             _ => Some(EncodedOutput { name: name.clone(), source: OutputSource::Number(name.clone()) }),
         };
@@ -294,7 +322,7 @@ impl DataProfiler<'_> {
         let row_ids = if profile.missing > 0 { RowIds::OfColumns(vec![target.to_owned()]) } else { RowIds::Omitted };
         let encoding = EncodingSpec { outputs, target: Some(spec), row_ids, ..EncodingSpec::new(typed_columns.to_vec()) };
         // `relations` is the registered name of the algorithm that measures associations with the target.
-        let associations = self.run_program(&encoding, "relations", json!({"limit": MAX_CATEGORIES})).await?;
+        let associations = self.run_program(&encoding, "relations", json!({"limit": MAX_CATEGORIES}), extra_pass).await?;
         let associations: TargetAssociationOutput =
             serde_json::from_value(associations).map_err(|e| DataError::internal("relations", e))?;
         let association = |(column, relation): (String, AssociationStatistics)| {
@@ -317,24 +345,7 @@ impl DataProfiler<'_> {
     }
 
     /// Counts duplicate rows, and rows that differ only in the target.
-    async fn count_duplicates(
-        &self,
-        target: Option<&str>,
-        schema: &Schema,
-        report: &mut DataProfileReport,
-    ) -> Result<(), DataError> {
-        let other_columns: Vec<usize> =
-            (0..schema.fields().len()).filter(|index| Some(schema.field(*index).name().as_str()) != target).collect();
-        let target_index = target.and_then(|target| schema.index_of(target).ok());
-        let mut reader = self.read_rows().await?;
-        // For each row, the hash of its other columns and the hash of its target.
-        let mut row_hashes: Vec<(u128, u64)> = Vec::new();
-        while let Some(batch) = reader.next().await? {
-            let hashes = hash_rows(&batch, &other_columns)?;
-            let targets = target_index.map(|target_index| self::hash_rows(&batch, &[target_index])).transpose()?;
-            let target_hash = |row: usize| targets.as_ref().map_or(0, |targets| targets[row] as u64);
-            row_hashes.extend(hashes.into_iter().enumerate().map(|(row, hash)| (hash, target_hash(row))));
-        }
+    fn count_duplicates(mut row_hashes: RowHashes, target: Option<&str>, report: &mut DataProfileReport) {
         row_hashes.sort_unstable();
         let (mut duplicates, mut conflicts) = (0, 0);
         for group in row_hashes.chunk_by(|a, b| a.0 == b.0) {
@@ -354,7 +365,6 @@ impl DataProfiler<'_> {
                     .push(format!("{conflicts} rows have conflicting labels: they are identical except for `{target}`"));
             }
         }
-        Ok(())
     }
 }
 
@@ -416,17 +426,31 @@ mod format {
     }
 }
 
-/// Computes one shard's partial result for a step.
-fn compute_partial(
+/// Returns the inputs of a program's steps, by running it without rows.
+fn list_step_inputs(program: &dyn DistributedProgram) -> Result<Vec<Vec<u8>>, sheaf_errors::LearnError> {
+    let mut state = program.start()?;
+    let mut inputs = vec![program.step_input(&state)?];
+    while program.update(&mut state, None)? != AlgorithmProgress::Done {
+        inputs.push(program.step_input(&state)?);
+    }
+    Ok(inputs)
+}
+
+/// Computes one shard's partial result for each step.
+fn compute_partials(
     program: &dyn DistributedProgram,
-    step_input: &[u8],
+    step_inputs: &[Vec<u8>],
     encoding: &CompiledEncoding,
     shard: &PreparedShard,
-) -> Result<Option<ErasedPartial>, DataError> {
+) -> Result<Vec<Option<ErasedPartial>>, DataError> {
     let encoded = encoding.encode(shard)?;
     let broadcast_variables = program.new_broadcast_variables();
-    let step = program.open_step(&broadcast_variables, 0, step_input).map_err(|e| DataError::internal("profile", e))?;
-    Ok(step.partial(&encoded, &mut program.new_shard_state()))
+    let mut partials = Vec::new();
+    for input in step_inputs {
+        let step = program.open_step(&broadcast_variables, 0, input).map_err(|e| DataError::internal("profile", e))?;
+        partials.push(step.partial(&encoded, &mut program.new_shard_state()));
+    }
+    Ok(partials)
 }
 
 /// Regroups a stream of batches into shards of `SHARD_ROWS` rows.

@@ -1,7 +1,7 @@
-//! Optional second pass of the data profiler, over numeric, date and timestamp columns.
+//! Optional last pass of the data profiler, over numeric, date and timestamp columns.
 //!
 //! It computes histograms and weighted moments, and detects two kinds of leakage: columns that perfectly separate the
-//! target's classes, and timestamps later than the row's own time. [`DataProfiler`] reads the rows again only if one of
+//! target's classes, and timestamps later than the row's own time. The profiler reads the rows again only if one of
 //! these is needed.
 
 use std::collections::BTreeMap;
@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 use arrow::array::{ArrayRef, RecordBatch};
 use serde::Serialize;
 use sheaf_errors::suggest::suggest_name;
+use sheaf_formats::types::index_by_name;
 use sheaf_numeric::distributions::ln_gamma;
 use sheaf_numeric::math::ln;
 use sheaf_numeric::moments::WeightedMoments;
 use sheaf_statistics::profile::ColumnProfile;
 use sheaf_storage::error::DataError;
 
-use super::{DataProfileOptions, DataProfileReport, DataProfiler, LEAKAGE_THRESHOLD, MAX_CLASSES};
+use super::{DataProfileOptions, DataProfileReport, LEAKAGE_THRESHOLD, MAX_CLASSES};
 use crate::encoding::column_reader;
 use crate::features::column_types::to_f64;
 use crate::features::distinct::distinct_strings;
@@ -89,8 +90,8 @@ struct RowAttributes {
 }
 
 /// Running statistics of one column.
-struct ColumnAccumulator<'a> {
-    column: &'a TypedColumn,
+struct ColumnAccumulator {
+    column: TypedColumn,
     histogram: Option<ColumnHistogram>,
     moments: WeightedMoments,
     /// The range of the values in each target class.
@@ -99,7 +100,7 @@ struct ColumnAccumulator<'a> {
     future_rows: u64,
 }
 
-impl ColumnAccumulator<'_> {
+impl ColumnAccumulator {
     /// Adds the column's values from one batch. Values that are not finite are ignored.
     fn update(&mut self, values: &[f64], attributes: &RowAttributes) {
         let ty = self.column.1;
@@ -143,12 +144,13 @@ impl ColumnAccumulator<'_> {
 
     /// Adds the column's histogram, weighted moments and warnings to `report`.
     fn report(self, options: &DataProfileOptions, time: Option<&TypedColumn>, report: &mut DataProfileReport) {
-        let (name, ty) = self.column;
+        let (name, ty) = &self.column;
         // Do not warn twice about a column that the first pass already reported as leaking the target.
         let already_reported = report
             .target
             .iter()
-            .any(|association| association.column == *name && association.explained_fraction >= LEAKAGE_THRESHOLD);
+            .take_while(|association| association.explained_fraction >= LEAKAGE_THRESHOLD)
+            .any(|association| association.column == *name);
         if let Some(target) =
             options.target.as_ref().filter(|target| *target != name && !already_reported && self.separates_classes())
         {
@@ -168,57 +170,87 @@ impl ColumnAccumulator<'_> {
     }
 }
 
-impl DataProfiler<'_> {
-    /// Runs the extra pass and adds its results to `report`. Reads no rows if none of its analyses apply.
-    pub(super) async fn run_extra_pass(
-        &self,
+/// The state of the pass.
+pub(super) struct ExtraPass {
+    target: Option<TypedColumn>,
+    weight: Option<TypedColumn>,
+    time: Option<TypedColumn>,
+    accumulators: Vec<ColumnAccumulator>,
+    class_indices: BTreeMap<Vec<u8>, usize>,
+    /// Whether any rows have been added.
+    pub(super) has_rows: bool,
+}
+
+impl ExtraPass {
+    /// Returns `None` if none of the analyses apply.
+    pub(super) fn plan(
         options: &DataProfileOptions,
+        job_time: Option<&String>,
         typed_columns: &[TypedColumn],
-        report: &mut DataProfileReport,
-    ) -> Result<(), DataError> {
+        report: &DataProfileReport,
+    ) -> Result<Option<Self>, DataError> {
         let weight = find_column(typed_columns, options.weight.as_deref(), FeatureType::is_number, "numbers")?;
-        let job_time = typed_columns.iter().find(|(name, ty)| self.job.columns.time.as_ref() == Some(name) && is_temporal(*ty));
+        let job_time = typed_columns.iter().find(|(name, ty)| job_time == Some(name) && is_temporal(*ty));
         let time = find_column(typed_columns, options.time.as_deref(), is_temporal, "dates or times")?.or(job_time);
         // Looking for future timestamps requires a second time column to compare with.
         let time = time.filter(|_| typed_columns.iter().filter(|(_, ty)| is_temporal(*ty)).count() > 1);
-        let profile = |name: &str| report.columns.iter().find(|column| column.name == name);
+        let profiles: BTreeMap<&str, &ColumnProfile> =
+            report.columns.iter().map(|column| (column.name.as_str(), column)).collect();
+        let profile = |name: &str| profiles.get(name).copied();
         // Check class separation only if the target's distinct count is exact and small enough for classification.
         let class_target =
             options.target.as_deref().and_then(profile).filter(|target| target.exact && target.distinct <= MAX_CLASSES);
         let class_count = class_target.map_or(0, |target| target.distinct as usize);
         let target = typed_columns.iter().find(|(name, _)| class_count > 1 && options.target.as_ref() == Some(name));
         if options.bins.is_none() && weight.or(time).or(target).is_none() {
-            return Ok(());
+            return Ok(None);
         }
         let mut accumulators = Vec::new();
         for column in typed_columns.iter().filter(|(_, ty)| *ty != FeatureType::Text) {
             let bins = options.bins.filter(|_| column.1 != FeatureType::Bool);
             let histogram = bins.and_then(|bins| ColumnHistogram::for_column(profile(&column.0)?, bins));
             accumulators.push(ColumnAccumulator {
-                column,
+                column: column.clone(),
                 histogram,
                 moments: WeightedMoments::default(),
                 class_ranges: vec![EMPTY_RANGE; class_count],
                 future_rows: 0,
             });
         }
-        let mut class_indices = BTreeMap::new();
-        let mut reader = self.read_rows().await?;
-        while let Some(batch) = reader.next().await? {
-            let attributes = RowAttributes {
-                classes: target.map(|target| read_classes(&batch, target, &mut class_indices)).transpose()?.unwrap_or_default(),
-                weights: weight.map(|weight| read_weights(&batch, weight)).transpose()?.unwrap_or_default(),
-                times: time.map(|time| read_values(&batch, time).map(|times| (times, time.1))).transpose()?,
-            };
-            for accumulator in &mut accumulators {
-                let values = read_values(&batch, accumulator.column)?;
-                accumulator.update(&values, &attributes);
-            }
+        Ok(Some(Self {
+            target: target.cloned(),
+            weight: weight.cloned(),
+            time: time.cloned(),
+            accumulators,
+            class_indices: BTreeMap::new(),
+            has_rows: false,
+        }))
+    }
+
+    /// Adds the next rows.
+    pub(super) fn update(&mut self, batch: &RecordBatch) -> Result<(), DataError> {
+        let classes = self.target.as_ref().map(|target| read_classes(batch, target, &mut self.class_indices));
+        let attributes = RowAttributes {
+            classes: classes.transpose()?.unwrap_or_default(),
+            weights: self.weight.as_ref().map(|weight| read_weights(batch, weight)).transpose()?.unwrap_or_default(),
+            times: self.time.as_ref().map(|time| read_values(batch, time).map(|times| (times, time.1))).transpose()?,
+        };
+        let positions = index_by_name(batch.schema_ref());
+        for accumulator in &mut self.accumulators {
+            let column =
+                batch.project(&[positions[accumulator.column.0.as_str()]]).map_err(|e| DataError::internal("profile", e))?;
+            let values = read_values(&column, &accumulator.column)?;
+            accumulator.update(&values, &attributes);
         }
-        for accumulator in accumulators {
-            accumulator.report(options, time, report);
-        }
+        self.has_rows = true;
         Ok(())
+    }
+
+    /// Adds the results to a report that has the associations with the target.
+    pub(super) fn report(self, options: &DataProfileOptions, report: &mut DataProfileReport) {
+        for accumulator in self.accumulators {
+            accumulator.report(options, self.time.as_ref(), report);
+        }
     }
 }
 
