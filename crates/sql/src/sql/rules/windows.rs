@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::common::{Column, DFSchema, HashMap, Result, ScalarValue};
 use datafusion::logical_expr::expr::{NullTreatment, WindowFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::generate_sort_key;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable, LogicalPlan, SortExpr, Window, WindowFrame, WindowFrameBound, WindowFrameUnits,
+    Expr, ExprSchemable, LogicalPlan, Projection, SortExpr, Window, WindowFrame, WindowFrameBound, WindowFrameUnits,
     WindowFunctionDefinition, cast, when,
 };
 
@@ -284,7 +284,18 @@ fn has_value_offset(frame: &WindowFrame) -> bool {
 fn rebuild(node: Window, exprs: Vec<Expr>) -> Result<LogicalPlan> {
     let original_schema = Arc::clone(&node.schema);
     let mut groups: Vec<(SortKey, Vec<Expr>)> = Vec::new();
+    let mut columns_by_call: HashMap<Expr, Expr> = HashMap::new();
+    let mut copies = Vec::new();
     for expr in exprs {
+        // Calls can become equal, as `min` and `any_value` do. DataFusion would extract them into a projection, and fail.
+        let (qualifier, name) = expr.qualified_name();
+        let call = expr.clone().unalias();
+        if let Some(column) = columns_by_call.get(&call) {
+            copies.push(column.clone().alias_qualified(qualifier, name));
+            continue;
+        }
+        columns_by_call.insert(call, Expr::Column(Column::new(qualifier, name)));
+
         let key = sort_key(&expr)?;
         match groups.iter_mut().find(|(k, _)| *k == key) {
             Some((_, group)) => group.push(expr),
@@ -295,6 +306,10 @@ fn rebuild(node: Window, exprs: Vec<Expr>) -> Result<LogicalPlan> {
     let mut input = node.input;
     for (_, group) in groups {
         input = Arc::new(LogicalPlan::Window(Window::try_new(group, input)?));
+    }
+    if !copies.is_empty() {
+        let columns = input.schema().columns().into_iter().map(Expr::Column).chain(copies).collect();
+        input = Arc::new(LogicalPlan::Projection(Projection::try_new(columns, input)?));
     }
     restore_schema::restore_columns(Arc::unwrap_or_clone(input), &original_schema)
 }
