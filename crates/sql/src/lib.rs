@@ -11,6 +11,7 @@ pub mod execution_context;
 mod forecast;
 mod forward_scan;
 pub mod functions;
+mod global_windows;
 pub mod inlining_barrier;
 mod json_fields;
 mod lambda_syntax;

@@ -112,6 +112,8 @@ impl QueryPlanner for BundlePlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let expansion = as_expansion(plan);
         let input = expansion.map_or(plan, |expansion| &expansion.input);
+        let joined = deadline::with_deadline(async { crate::global_windows::join_global_aggregates(input, session) }).await?;
+        let input = joined.as_ref().unwrap_or(input);
         let isolated = isolate_steps(input)?;
         let input = isolated.as_ref().unwrap_or(input);
         let guarded = crate::short_circuit::guard_plan(input)?;
