@@ -67,8 +67,7 @@ COLLECTORS = [
     "string_agg(text, ',' ORDER BY x)",
 ]
 # The engine rejects a sliding frame for the functions with these prefixes.
-NOT_SLIDING = ("bit_and", "bit_or", "string_agg", "approx_distinct", "corr_p")
-NOT_SLIDING += ("spearman", "kendall", "chi_squared", "mutual_information", "anova", "ks")
+NOT_SLIDING = ("bit_and", "bit_or", "string_agg", "approx_distinct")
 
 
 def get_name(call):

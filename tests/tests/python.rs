@@ -322,6 +322,11 @@ fn python_over_a_short_list_uses_all_workers() {
 }
 
 #[test]
+fn windows_match_duckdb_and_spill() {
+    passes("test_windows");
+}
+
+#[test]
 fn join_strategy_is_chosen_per_join() {
     passes("test_join_strategy");
 }

@@ -67,6 +67,6 @@ impl SegmentWriter {
     }
 }
 
-fn local_path(file: &dyn SpillFile) -> Result<&Path> {
+pub(crate) fn local_path(file: &dyn SpillFile) -> Result<&Path> {
     file.path().ok_or_else(|| DataFusionError::Internal("a spill file is not on a local disk".to_owned()))
 }

@@ -1,4 +1,4 @@
-//! Streaming evaluation of window functions that return lists, a few window partitions at a time.
+//! Streaming evaluation of the window function of forecasts, which returns lists, a few window partitions at a time.
 //!
 //! `WindowAggExec` buffers its whole input and emits one batch, which lists can make many times larger than the input.
 

@@ -76,7 +76,7 @@ impl AggregateUDFImpl for PercentileCont {
 
 /// The constant parts of one call.
 #[derive(Debug)]
-struct PercentileCall {
+pub(crate) struct PercentileCall {
     /// The requested percentile, between 0 and 1.
     fraction: f64,
     descending: bool,
@@ -86,7 +86,7 @@ struct PercentileCall {
 }
 
 impl PercentileCall {
-    fn from_args(args: &AccumulatorArgs) -> Result<Self> {
+    pub(crate) fn from_args(args: &AccumulatorArgs) -> Result<Self> {
         let fraction = match args.exprs[1].evaluate(&RecordBatch::new_empty(Arc::new(Schema::empty()))) {
             Ok(ColumnarValue::Scalar(ScalarValue::Float64(Some(fraction)))) if (0.0..=1.0).contains(&fraction) => fraction,
             _ => return plan_err!("the percentile must be a constant between 0 and 1, but is {}", args.exprs[1]),
@@ -102,18 +102,31 @@ impl PercentileCall {
     /// Interpolates linearly between the two values around the percentile's rank. Reorders `values`.
     fn interpolate(&self, values: &mut [f64]) -> Option<f64> {
         let compare = |a: &f64, b: &f64| if self.descending { b.total_cmp(a) } else { a.total_cmp(b) };
-        let rank = self.fraction * values.len().checked_sub(1)? as f64;
-        let weight = rank.fract();
+        if values.is_empty() {
+            return None;
+        }
+        let rank = self.rank(values.len());
         let (_, &mut lower, remaining_values) = values.select_nth_unstable_by(rank as usize, compare);
-        let Some(upper) = remaining_values.iter().copied().min_by(compare).filter(|upper| weight > 0.0 && *upper != lower) else {
-            return Some(lower);
-        };
-        // The difference is not finite if it overflows or an end is infinite.
-        let difference = upper - lower;
-        Some(if difference.is_finite() { lower + difference * weight } else { lower * (1.0 - weight) + upper * weight })
+        Some(Self::interpolate_pair(lower, remaining_values.iter().copied().min_by(compare).unwrap_or(lower), rank))
     }
 
-    fn cast_result(&self, values: Float64Array) -> Result<ArrayRef> {
+    /// Returns the zero-based rank of the percentile among a positive number of values.
+    pub(crate) fn rank(&self, count: usize) -> f64 {
+        self.fraction * (count - 1) as f64
+    }
+
+    /// Interpolates between the value at the integer part of `rank` and the next one.
+    pub(crate) fn interpolate_pair(lower: f64, upper: f64, rank: f64) -> f64 {
+        let weight = rank.fract();
+        if weight == 0.0 || upper == lower {
+            return lower;
+        }
+        // The difference is not finite if it overflows or an end is infinite.
+        let difference = upper - lower;
+        if difference.is_finite() { lower + difference * weight } else { lower * (1.0 - weight) + upper * weight }
+    }
+
+    pub(crate) fn cast_result(&self, values: Float64Array) -> Result<ArrayRef> {
         Ok(cast(&values, &self.data_type)?)
     }
 }

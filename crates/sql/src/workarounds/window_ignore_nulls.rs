@@ -28,9 +28,9 @@ pub struct FlaggedWindowFunc {
 #[serde(deny_unknown_fields)]
 pub struct WindowFlags {
     /// Whether the partition is evaluated from its last row to its first.
-    reversed: bool,
+    pub(crate) reversed: bool,
     /// Whether rows with a null value are skipped (`IGNORE NULLS`).
-    ignore_nulls: bool,
+    pub(crate) ignore_nulls: bool,
 }
 
 /// Wraps `function` so that it carries `ignore_nulls`. A function that is already wrapped is returned unchanged.

@@ -15,7 +15,7 @@ mod groups;
 mod input;
 mod integers;
 mod sliding_distinct;
-mod statistic;
+pub(crate) mod statistic;
 
 #[cfg(test)]
 mod tests;
@@ -67,6 +67,11 @@ pub(crate) fn aggregates() -> Vec<Arc<AggregateUDF>> {
         .into_iter()
         .map(|(builtin, statistic)| Arc::new(AggregateUDF::from(ReproducibleAggregate { builtin, statistic })))
         .collect()
+}
+
+/// Returns the statistic that a reproducible aggregate computes for floats.
+pub(crate) fn find_statistic(function: &AggregateUDF) -> Option<AggregateStatistic> {
+    function.inner().downcast_ref::<ReproducibleAggregate>().map(|aggregate| aggregate.statistic)
 }
 
 /// Wraps a DataFusion aggregate and replaces its floating-point arithmetic with exact sums.

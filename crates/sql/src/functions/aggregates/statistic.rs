@@ -6,7 +6,7 @@ use sheaf_numeric::reproducible::{CovarianceState, ExactAggregate, ProjectedStat
 
 /// The statistic that an aggregate computes. Two-column statistics take their arguments in the order `(y, x)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum AggregateStatistic {
+pub(crate) enum AggregateStatistic {
     Sum,
     Mean,
     /// The sample variance if `sample` is set, otherwise the population variance. `StdDev` and `Covariance` use the
@@ -38,15 +38,15 @@ pub(super) enum AggregateStatistic {
 }
 
 /// Computes the final result from the accumulated sums. `None` is SQL `NULL`.
-pub(super) type FinalizeFn<S> = fn(&S) -> Option<f64>;
+pub(crate) type FinalizeFn<S> = fn(&S) -> Option<f64>;
 
 /// Exact sums that satisfy the trait bounds of a DataFusion accumulator.
-pub(super) trait AccumulatorSums<const C: usize>: ExactAggregate<C> + Debug + Send + Sync + 'static {}
+pub(crate) trait AccumulatorSums<const C: usize>: ExactAggregate<C> + Debug + Send + Sync + 'static {}
 
 impl<const C: usize, S: ExactAggregate<C> + Debug + Send + Sync + 'static> AccumulatorSums<C> for S {}
 
 /// Creates an accumulator that is generic over the type of sums that a statistic needs.
-pub(super) trait AccumulatorFactory {
+pub(crate) trait AccumulatorFactory {
     /// The type of accumulator created.
     type Output;
     /// Creates an accumulator over one column.

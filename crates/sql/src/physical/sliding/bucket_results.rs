@@ -11,16 +11,20 @@ use arrow::array::{Array, ArrayRef, AsArray, Int8Array, RecordBatch, UInt32Array
 use arrow::buffer::{BooleanBuffer, ScalarBuffer};
 use arrow::compute::take_arrays;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::common::Result;
+use datafusion::common::{Result, internal_err};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::physical_expr::{LexOrdering, PhysicalExpr};
 
+use super::SlidingExec;
+use super::calls::{AggregateMethod, WindowCall, WindowFunction, WindowSpec};
+use super::column_groups::{ColumnGroup, intern};
 use super::entity_partitions::{EntitySlot, PartitionedRun, SortedBucket};
-use super::frames::FrameBounds;
+use super::frames::{Frame, FrameBounds, FrameEdge, RangeOrder};
+use super::positional::concat_parts;
 use super::range_aggregates::RangeAggregator;
-use crate::physical::sliding::frames::RangeOrder;
-use crate::physical::sliding::incremental::WindowAggregate;
-use crate::physical::sliding::{SlidingExec, WindowSpec};
+use super::resources::WindowResources;
+use super::rolling_aggregates::create_evaluator;
+use super::row_buffer::RowBuffer;
 
 /// A row for which window results are needed.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +42,7 @@ pub(super) struct BucketResults {
     pub(super) spec: Arc<MarkedWindowSpec>,
     /// Keeps the memory of the buffered input reserved until the iterator is dropped.
     pub(super) _memory: MemoryReservation,
+    pub(super) resources: WindowResources,
     /// The events, in chunks that are each grouped by bucket.
     pub(super) runs: Vec<PartitionedRun>,
     /// The input columns of the marked rows, indexed by [`MarkedRow::row`].
@@ -63,7 +68,7 @@ impl Iterator for BucketResults {
 impl BucketResults {
     /// Returns the marked rows of one bucket with their window results appended.
     fn evaluate_bucket(&self, marked_rows: &[MarkedRow]) -> Result<RecordBatch> {
-        let (spec, frames, last_slot) = (&self.spec, &self.spec.windows.frames, marked_rows[marked_rows.len() - 1].slot);
+        let (spec, last_slot) = (&self.spec, marked_rows[marked_rows.len() - 1].slot);
         let bucket = SortedBucket::from_runs(&self.runs, last_slot)?;
         let bounds = self.frame_bounds(&bucket, marked_rows);
         let mut results: Vec<(usize, ArrayRef)> = Vec::new();
@@ -74,7 +79,7 @@ impl BucketResults {
             for (call_index, call) in
                 spec.windows.calls.iter().enumerate().filter(|(call_index, _)| spec.argument_indices[*call_index] == argument)
             {
-                results.push((call_index, aggregator.evaluate(call, &bounds[call.frame], frames[call.frame].start.is_none())?));
+                results.push((call_index, self.evaluate_call(call, &mut aggregator, column, &bounds[call.frame])?));
             }
         }
         results.sort_by_key(|(call, _)| *call);
@@ -84,9 +89,39 @@ impl BucketResults {
         Ok(RecordBatch::try_new(Arc::clone(&spec.output), columns)?)
     }
 
+    fn evaluate_call(
+        &self,
+        call: &WindowCall,
+        aggregator: &mut RangeAggregator<'_>,
+        column: &ArrayRef,
+        mut frames: &[FrameBounds],
+    ) -> Result<ArrayRef> {
+        let aggregate = match &call.function {
+            WindowFunction::MinMax { is_min } => return aggregator.min_or_max(frames, *is_min),
+            WindowFunction::Incremental(aggregate) => aggregate,
+            _ => return internal_err!("a function that depends on the order of peers needs a sort"),
+        };
+        if !aggregate.expr.is_distinct()
+            && let Some(results) = aggregator.subtract_prefixes(aggregate.method, frames)
+        {
+            return Ok(results);
+        }
+
+        let mut buffer = RowBuffer::new(self.resources.clone());
+        buffer.push(column.len(), vec![vec![Arc::clone(column)]])?;
+        let mut evaluator = create_evaluator(aggregate, /* group */ 0, &self.resources)?;
+        let mut parts = Vec::new();
+        while !frames.is_empty() {
+            let part = evaluator.evaluate(&buffer, frames)?;
+            frames = &frames[part.len()..];
+            parts.push(part);
+        }
+        concat_parts(&parts)
+    }
+
     /// Returns the bounds of each frame for each marked row, found by binary search.
     fn frame_bounds(&self, bucket: &SortedBucket, marked_rows: &[MarkedRow]) -> Vec<Vec<FrameBounds>> {
-        let (order, frames) = (&self.spec.order, &self.spec.windows.frames);
+        let (order, frames) = (&self.spec.order, &self.spec.frames);
         let mut bounds_by_frame: Vec<Vec<FrameBounds>> = Vec::new();
         for frame in frames {
             // Most frames have the same end offset, so reuse the end bounds of an earlier frame.
@@ -112,10 +147,30 @@ impl BucketResults {
     }
 }
 
+/// A `RANGE` frame from `start` to `end` units before the current row. A `start` of `None` is `UNBOUNDED PRECEDING`.
+#[derive(Debug)]
+struct TrailingFrame {
+    start: Option<i64>,
+    end: i64,
+}
+
+impl TrailingFrame {
+    fn from_frame(frame: &Frame, groups: &[ColumnGroup], order: &RangeOrder) -> Option<Self> {
+        let times = ColumnGroup::Values(vec![Arc::clone(&order.expr)]);
+        let distance = |edge: &FrameEdge| match *edge {
+            FrameEdge::Position { group, offset, .. } if offset <= 0 && groups[group] == times => Some(-offset),
+            _ => None,
+        };
+        let start = if frame.start == FrameEdge::Unbounded { None } else { Some(distance(&frame.start)?) };
+        Some(Self { start, end: distance(&frame.end)? })
+    }
+}
+
 /// The specification of `RANGE` windows that are partitioned by entity and computed for marked rows only.
 #[derive(Debug)]
 pub(super) struct MarkedWindowSpec {
     pub(super) windows: Arc<WindowSpec>,
+    frames: Vec<TrailingFrame>,
     /// The sort order that this operator replaces: the partition keys, then the time.
     pub(super) sort: LexOrdering,
     pub(super) input: SchemaRef,
@@ -142,13 +197,8 @@ impl MarkedWindowSpec {
             && windows.partition_by.iter().all(|key| partition_exprs.contains(key));
         // Concatenating the dictionaries of all batches could overflow their key type.
         let has_dictionary = input.flattened_fields().iter().any(|field| matches!(field.data_type(), DataType::Dictionary(..)));
-        // The sort must be exactly the partition keys followed by the time, and every frame must be a `RANGE` frame.
-        if partition_exprs.is_empty()
-            || !same_keys
-            || !order.matches_sort(time)
-            || has_dictionary
-            || windows.frames.iter().any(|frame| frame.is_rows_frame)
-        {
+        // The sort must be exactly the partition keys followed by the time.
+        if partition_exprs.is_empty() || !same_keys || !order.matches_sort(time) || has_dictionary {
             return None;
         }
         let fields = partition_exprs.iter().map(|key| {
@@ -158,15 +208,19 @@ impl MarkedWindowSpec {
         let mut arguments: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
         let mut argument_indices = Vec::new();
         for call in &windows.calls {
-            let index =
-                arguments.iter().position(|existing| existing.as_ref() == call.argument.as_ref()).unwrap_or(arguments.len());
-            if index == arguments.len() {
-                arguments.push(Arc::clone(&call.argument));
+            let is_aggregate = matches!(call.function, WindowFunction::MinMax { .. } | WindowFunction::Incremental(_));
+            match &windows.groups[call.arguments] {
+                ColumnGroup::Values(exprs) if is_aggregate && exprs.len() == 1 => {
+                    argument_indices.push(intern(&mut arguments, Arc::clone(&exprs[0])));
+                }
+                _ => return None,
             }
-            argument_indices.push(index);
         }
+        let frames = windows.frames.iter().map(|frame| TrailingFrame::from_frame(frame, &windows.groups, &order));
+        let frames = frames.collect::<Option<Vec<_>>>()?;
         Some(Self {
             windows,
+            frames,
             sort: sort.clone(),
             input,
             output,
@@ -186,15 +240,14 @@ impl MarkedWindowSpec {
 
     /// Returns the time of each row as an `i64` position.
     pub(super) fn times(&self, rows: &RecordBatch) -> Result<ScalarBuffer<i64>> {
-        Ok(self.order.positions(&evaluate_to_array(&self.order.expr, rows)?)?.values)
+        self.order.positions(&evaluate_to_array(&self.order.expr, rows)?)
     }
 
     /// Returns the time range covered by the frames of `marked_rows`, or `None` if there are no rows.
     pub(super) fn covered_time_range(&self, marked_rows: &[MarkedRow]) -> Option<RangeInclusive<i64>> {
         let times = || marked_rows.iter().map(|row| row.time);
         let (first, last) = times().min().zip(times().max())?;
-        let starts =
-            self.windows.frames.iter().map(|frame| frame.start.map_or(i64::MIN, |offset| self.order.before(first, offset)));
+        let starts = self.frames.iter().map(|frame| frame.start.map_or(i64::MIN, |offset| self.order.before(first, offset)));
         Some(starts.min()?..=last)
     }
 
@@ -203,13 +256,18 @@ impl MarkedWindowSpec {
         let argument = |(index, argument)| {
             let column = evaluate_to_array(argument, rows)?;
             let mut calls = self.windows.calls.iter().zip(&self.argument_indices);
-            Ok(match calls.all(|(call, argument_index)| *argument_index != index || call.function == WindowAggregate::Count) {
+            Ok(match calls.all(|(call, argument_index)| *argument_index != index || is_plain_count(call)) {
                 true => Arc::new(Int8Array::new(vec![0; column.len()].into(), column.logical_nulls())) as ArrayRef,
                 false => column,
             })
         };
         self.arguments.iter().enumerate().map(argument).collect()
     }
+}
+
+fn is_plain_count(call: &WindowCall) -> bool {
+    let WindowFunction::Incremental(aggregate) = &call.function else { return false };
+    aggregate.method == AggregateMethod::Count && !aggregate.expr.is_distinct()
 }
 
 /// Returns whether hashing and sorting agree on which values of this type are equal.

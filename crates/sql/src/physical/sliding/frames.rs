@@ -1,78 +1,77 @@
-//! Computes the row range of each window frame for the vectorized sliding window operators.
+//! Window frames: finds the row range of each row's frame.
 //!
-//! `ORDER BY` values are converted to `i64` *positions*. Because the rows are sorted, all frames are found with two
-//! pointers that only move forward.
+//! Integers, dates and timestamps of `ORDER BY` are converted to integer *positions*, and so are the peer groups of any
+//! other order. Because the rows are sorted, all frames are found with two pointers that only move forward.
 
-use std::ops::Range;
+use std::cmp::Ordering;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::buffer::ScalarBuffer;
-use arrow::compute::cast;
+use arrow::compute::{SortOptions, cast};
 use arrow::datatypes::{DataType, Int64Type, Schema, TimeUnit};
+use datafusion::common::utils::compare_rows;
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{WindowFrame, WindowFrameBound, WindowFrameUnits};
+use datafusion::logical_expr::{WindowFrameBound, WindowFrameUnits};
+use datafusion::physical_expr::window::WindowExpr;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 
+use super::column_groups::{ColumnGroup, intern};
+use super::row_buffer::{ColumnCursor, RowBuffer};
+
+/// The position of nulls that sort last, and negated of those that sort first. No offset from a value reaches it.
+const NULL_POSITION: i128 = 1 << 100;
 const DAY_NS: i128 = 86_400_000_000_000;
 
-/// The `ORDER BY` column of a `RANGE` frame: a single ascending column of timestamps, dates or integers.
+/// The `ORDER BY` column of a `RANGE` frame: a single column of timestamps, dates or integers.
 #[derive(Debug, Clone)]
 pub(super) struct RangeOrder {
     pub(super) expr: Arc<dyn PhysicalExpr>,
     data_type: DataType,
-    nulls_first: bool,
+    options: SortOptions,
 }
 
 impl RangeOrder {
-    /// Returns `None` unless there is exactly one ascending sort expression of a supported type.
+    /// Returns `None` unless there is exactly one sort expression of a supported type.
     pub(super) fn from_sort_exprs(sort_exprs: &[PhysicalSortExpr], schema: &Schema) -> Option<Self> {
         let [sort_expr] = sort_exprs else { return None };
-        let data_type = sort_expr.expr.data_type(schema).ok().filter(|_| !sort_expr.options.descending)?;
+        let data_type = sort_expr.expr.data_type(schema).ok()?;
         let is_supported = match &data_type {
             DataType::Timestamp(_, zone) => zone.as_ref().is_none_or(|zone| ["UTC", "+00:00", "Z"].contains(&zone.as_ref())),
             DataType::Date32 | DataType::Int32 | DataType::Int64 => true,
             _ => false,
         };
-        is_supported.then(|| Self { expr: Arc::clone(&sort_expr.expr), data_type, nulls_first: sort_expr.options.nulls_first })
+        is_supported.then(|| Self { expr: Arc::clone(&sort_expr.expr), data_type, options: sort_expr.options })
     }
 
-    /// Converts the column to `i64` positions. Nulls map to `i64::MIN` or `i64::MAX`, depending on the null order.
-    pub(super) fn positions(&self, column: &ArrayRef) -> Result<OrderPositions> {
-        let integers = match self.data_type {
-            DataType::Date32 => cast(&cast(column, &DataType::Int32)?, &DataType::Int64)?,
-            _ => cast(column, &DataType::Int64)?,
-        };
-        let integers = integers.as_primitive::<Int64Type>();
-        let null_position = self.null_position();
-        let values = match integers.null_count() {
+    /// Converts an ascending column to `i64` positions. Nulls map to `i64::MIN` or `i64::MAX`, depending on the null order.
+    pub(super) fn positions(&self, column: &ArrayRef) -> Result<ScalarBuffer<i64>> {
+        let integers = to_integers(column)?;
+        Ok(match integers.null_count() {
             0 => integers.values().clone(),
-            _ => integers.iter().map(|value| value.unwrap_or(null_position)).collect(),
-        };
-        Ok(OrderPositions { values, null_position })
+            _ => integers.iter().map(|value| value.unwrap_or(self.null_position())).collect(),
+        })
     }
 
     /// Returns the position `offset` units before `position`. The null position is returned unchanged.
     pub(super) fn before(&self, position: i64, offset: i64) -> i64 {
-        before(position, offset, self.null_position())
+        if position == self.null_position() { position } else { position.saturating_sub(offset) }
     }
 
     fn null_position(&self) -> i64 {
-        if self.nulls_first { i64::MIN } else { i64::MAX }
+        if self.options.nulls_first { i64::MIN } else { i64::MAX }
     }
 
     /// Returns whether no non-null value equals the null position. Only then does sorting by position match sorting by
     /// value.
     pub(super) fn distinguishes_nulls(&self, column: &ArrayRef) -> Result<bool> {
         let positions = self.positions(column)?;
-        Ok(positions.values.iter().filter(|position| **position == positions.null_position).count() == column.null_count())
+        Ok(positions.iter().filter(|position| **position == self.null_position()).count() == column.null_count())
     }
 
-    /// Returns whether sorting by `sort_expr` produces this order.
+    /// Returns whether sorting by `sort_expr` produces this order, and is ascending.
     pub(super) fn matches_sort(&self, sort_expr: &PhysicalSortExpr) -> bool {
-        sort_expr.expr.as_ref() == self.expr.as_ref()
-            && !sort_expr.options.descending
-            && sort_expr.options.nulls_first == self.nulls_first
+        sort_expr.expr.as_ref() == self.expr.as_ref() && !sort_expr.options.descending && sort_expr.options == self.options
     }
 
     /// Converts a frame offset to the column's units. Returns `None` if it is negative, inexact or of an unsupported
@@ -99,139 +98,234 @@ impl RangeOrder {
     }
 }
 
-/// The `ORDER BY` values of rows as `i64` positions, ascending within each partition.
-pub(super) struct OrderPositions {
-    pub(super) values: ScalarBuffer<i64>,
-    /// The position of nulls. Offsets do not apply to it, so all nulls are peers.
-    null_position: i64,
+fn to_integers(column: &ArrayRef) -> Result<Int64Array> {
+    let integers = match column.data_type() {
+        DataType::Date32 => cast(&cast(column, &DataType::Int32)?, &DataType::Int64)?,
+        _ => cast(column, &DataType::Int64)?,
+    };
+    Ok(integers.as_primitive::<Int64Type>().clone())
 }
 
-impl OrderPositions {
-    fn before(&self, row: usize, offset: i64) -> i64 {
-        before(self.values[row], offset, self.null_position)
+/// Converts a sorted column to ascending positions, to which any offset can be added without overflow.
+fn decode_positions(column: &ArrayRef, options: SortOptions) -> Result<Vec<i128>> {
+    let null = if options.nulls_first { -NULL_POSITION } else { NULL_POSITION };
+    let sign = if options.descending { -1 } else { 1 };
+    Ok(to_integers(column)?.iter().map(|value| value.map_or(null, |value| sign * i128::from(value))).collect())
+}
+
+fn decode_scalars(column: &ArrayRef) -> Result<Vec<ScalarValue>> {
+    (0..column.len()).map(|row| ScalarValue::try_from_array(column, row)).collect()
+}
+
+/// The first or last row of a frame, relative to the current row. Negative offsets precede it.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum FrameEdge {
+    /// The edge of the partition.
+    Unbounded,
+    Rows(i64),
+    /// An offset from the position in a column group.
+    Position {
+        group: usize,
+        offset: i64,
+        options: SortOptions,
+    },
+    /// A distance from a value without a position, such as a float, or in units that vary, such as months.
+    Value {
+        group: usize,
+        distance: ScalarValue,
+        is_preceding: bool,
+        options: SortOptions,
+    },
+}
+
+impl FrameEdge {
+    /// Returns the edge of the peer group that is `offset` groups away.
+    pub(super) fn peers<'a>(
+        keys: impl Iterator<Item = &'a Arc<dyn PhysicalExpr>>,
+        offset: i64,
+        groups: &mut Vec<ColumnGroup>,
+    ) -> Self {
+        let group = intern(groups, ColumnGroup::PeerNumbers(keys.cloned().collect()));
+        Self::Position { group, offset, options: SortOptions::default() }
     }
-}
 
-fn before(position: i64, offset: i64, null_position: i64) -> i64 {
-    if position == null_position { position } else { position.saturating_sub(offset) }
-}
-
-/// A window frame from `start` to `end` units before the current row. A `start` of `None` is `UNBOUNDED PRECEDING`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct SlidingFrame {
-    /// Whether this is a `ROWS` frame rather than a `RANGE` frame.
-    pub(super) is_rows_frame: bool,
-    pub(super) start: Option<i64>,
-    pub(super) end: i64,
-}
-
-impl SlidingFrame {
-    /// Converts a DataFusion frame. Returns `None` for `GROUPS` frames, `FOLLOWING` bounds and unsupported offsets.
-    pub(super) fn from_window_frame(frame: &WindowFrame, order: Option<&RangeOrder>) -> Option<Self> {
-        let is_rows_frame = match frame.units {
-            WindowFrameUnits::Rows => true,
-            WindowFrameUnits::Range => false,
-            WindowFrameUnits::Groups => return None,
+    fn from_bound(
+        bound: &WindowFrameBound,
+        call: &dyn WindowExpr,
+        input: &Schema,
+        groups: &mut Vec<ColumnGroup>,
+    ) -> Option<Self> {
+        let (distance, sign) = match bound {
+            _ if bound.is_unbounded() => return Some(Self::Unbounded),
+            WindowFrameBound::Preceding(distance) => (Some(distance), -1_i64),
+            WindowFrameBound::CurrentRow => (None, 0),
+            WindowFrameBound::Following(distance) => (Some(distance), 1),
         };
-        if !is_rows_frame && order.is_none() {
-            return None;
+        let steps = match distance {
+            None => Some(0),
+            Some(ScalarValue::UInt64(Some(steps))) => Some(sign * i64::try_from(*steps).unwrap_or(i64::MAX)),
+            Some(_) => None,
+        };
+        let order = RangeOrder::from_sort_exprs(call.order_by(), input);
+        match call.get_window_frame().units {
+            WindowFrameUnits::Rows => steps.map(Self::Rows),
+            WindowFrameUnits::Range if distance.is_some() || order.is_some() => {
+                let [key] = call.order_by() else { return None };
+                let group = intern(groups, ColumnGroup::Values(vec![Arc::clone(&key.expr)]));
+                Some(match order.and_then(|order| distance.map_or(Some(0), |distance| order.distance(distance))) {
+                    Some(units) => Self::Position { group, offset: sign * units, options: key.options },
+                    None => Self::Value { group, distance: distance?.clone(), is_preceding: sign < 0, options: key.options },
+                })
+            }
+            _ => Some(Self::peers(call.order_by().iter().map(|key| &key.expr), steps?, groups)),
         }
-        let distance = |bound: &WindowFrameBound| match (bound, order) {
-            (WindowFrameBound::CurrentRow, _) => Some(0),
-            (WindowFrameBound::Preceding(ScalarValue::UInt64(Some(offset))), _) if is_rows_frame => i64::try_from(*offset).ok(),
-            (WindowFrameBound::Preceding(offset), Some(order)) if !is_rows_frame => order.distance(offset),
-            _ => None,
-        };
-        let start = match &frame.start_bound {
-            WindowFrameBound::Preceding(offset) if offset.is_null() => None,
-            bound => Some(distance(bound)?),
-        };
-        Some(Self { is_rows_frame, start, end: distance(&frame.end_bound)? })
     }
 }
 
-/// The half-open row range of a frame, as global row indices counted from the start of the input.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Frame {
+    pub(super) start: FrameEdge,
+    pub(super) end: FrameEdge,
+}
+
+impl Frame {
+    /// Converts the frame of a call, and adds the column groups that it needs. Returns `None` if it is malformed.
+    pub(super) fn from_call(call: &dyn WindowExpr, input: &Schema, groups: &mut Vec<ColumnGroup>) -> Option<Self> {
+        let frame = call.get_window_frame();
+        Some(Self {
+            start: FrameEdge::from_bound(&frame.start_bound, call, input, groups)?,
+            end: FrameEdge::from_bound(&frame.end_bound, call, input, groups)?,
+        })
+    }
+}
+
+/// The half-open row range of a frame or a partition. Neither bound ever decreases from one row to the next.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct FrameBounds {
     pub(super) start: usize,
     pub(super) end: usize,
 }
 
-/// The currently buffered rows. The first has the global index `base`.
-pub(super) struct BufferedRows<'a> {
-    pub(super) base: usize,
-    /// The window partitions, as ranges of buffered rows.
-    pub(super) partitions: &'a [Range<usize>],
-    /// The global index at which the first partition starts.
-    pub(super) partition_start: usize,
-    /// The `ORDER BY` positions of the buffered rows, if the order supports `RANGE` frames.
-    pub(super) positions: Option<&'a OrderPositions>,
-    /// The rows whose frames are complete and can be computed now.
-    pub(super) ready: Range<usize>,
-    /// The ready rows for which a result is needed, or `None` for all.
-    pub(super) row_mask: Option<&'a BooleanArray>,
+impl FrameBounds {
+    pub(super) fn rows(self) -> usize {
+        self.end - self.start
+    }
 }
 
-impl BufferedRows<'_> {
-    /// Returns the frame bounds of the rows that need a result. `bounds` holds the bounds of the previous row on entry,
-    /// and of the last row on return.
-    pub(super) fn frame_bounds(&self, frame: SlidingFrame, bounds: &mut FrameBounds) -> Vec<FrameBounds> {
-        let selected_rows: Vec<usize> = match self.row_mask {
-            Some(selected_rows) => selected_rows.values().set_indices().map(|row| self.ready.start + row).collect(),
-            None => self.ready.clone().collect(),
+/// Finds the bounds of one frame for ascending rows.
+pub(super) struct FrameFinder {
+    start: EdgeFinder,
+    end: EdgeFinder,
+}
+
+impl FrameFinder {
+    pub(super) fn new(frame: &Frame) -> Self {
+        let create = |edge: &FrameEdge, is_end| EdgeFinder {
+            edge: edge.clone(),
+            is_end,
+            bound: 0,
+            positions: Default::default(),
+            values: Default::default(),
         };
-        let mut all_bounds = Vec::with_capacity(selected_rows.len());
-        let mut selected_rows = selected_rows.into_iter().peekable();
-        for partition in self.partitions {
-            let rows = partition.start.max(self.ready.start)..partition.end.min(self.ready.end);
-            if rows.is_empty() {
-                continue;
-            }
-            // A partition that began before the ready rows continues from the previous bounds.
-            let is_continued = partition.start < self.ready.start;
-            let partition_start = if partition.start == 0 { self.partition_start } else { self.base + partition.start };
-            if !is_continued {
-                *bounds = FrameBounds { start: partition_start, end: partition_start };
-            }
-            while let Some(row) = selected_rows.next_if(|row| *row < rows.end) {
-                self.advance(frame, (row, partition_start, self.base + partition.end), bounds);
-                all_bounds.push(FrameBounds { start: bounds.start.min(bounds.end), end: bounds.end });
-            }
-        }
-        all_bounds
+        Self { start: create(&frame.start, /* is_end */ false), end: create(&frame.end, /* is_end */ true) }
     }
 
-    /// Moves `bounds` forward to the frame of `row`, in the partition with the global range
-    /// `partition_start..partition_end`.
-    fn advance(
-        &self,
-        frame: SlidingFrame,
-        (row, partition_start, partition_end): (usize, usize, usize),
-        bounds: &mut FrameBounds,
-    ) {
-        let global_row = self.base + row;
-        match self.positions.filter(|_| !frame.is_rows_frame) {
-            // A `ROWS` frame is a fixed number of rows back, clamped to the start of the partition.
-            None => {
-                let before = |offset: i64| usize::try_from(offset).ok().and_then(|offset| global_row.checked_sub(offset));
-                bounds.start =
-                    frame.start.map_or(partition_start, |offset| before(offset).unwrap_or(partition_start).max(partition_start));
-                bounds.end = before(frame.end).map_or(partition_start, |last| (last + 1).max(partition_start));
+    /// Returns whether the frame of `row`, whose partition may continue, certainly ends within the buffer.
+    pub(super) fn is_complete(&mut self, buffer: &RowBuffer, row: usize) -> Result<bool> {
+        Ok(match self.end.edge {
+            FrameEdge::Unbounded | FrameEdge::Value { .. } => false,
+            FrameEdge::Rows(offset) => row.saturating_add_signed(offset as isize) < buffer.end,
+            FrameEdge::Position { group, offset, options } => {
+                let position = *self.end.positions[0].get(buffer, group, row, |column| decode_positions(column, options))?;
+                let last = decode_positions(&buffer.read_slice(group, buffer.end - 1..buffer.end)?, options)?[0];
+                last > shift_position(position, offset)
             }
-            // A `RANGE` frame advances both ends by comparing positions.
-            Some(positions) => {
-                let (last, position_at) =
-                    (positions.before(row, frame.end), |global_row: usize| positions.values[global_row - self.base]);
-                while bounds.end < partition_end && position_at(bounds.end) <= last {
-                    bounds.end += 1;
-                }
-                if let Some(offset) = frame.start {
-                    let first = positions.before(row, offset);
-                    while bounds.start < global_row && position_at(bounds.start) < first {
-                        bounds.start += 1;
+        })
+    }
+
+    /// Returns the frame of each row, given the buffered part of its partition.
+    pub(super) fn find(&mut self, buffer: &RowBuffer, rows: &[usize], partitions: &[FrameBounds]) -> Result<Vec<FrameBounds>> {
+        let starts = self.start.find(buffer, rows, partitions)?;
+        let ends = self.end.find(buffer, rows, partitions)?;
+        Ok(starts.into_iter().zip(ends).map(|(start, end)| FrameBounds { start: start.min(end), end }).collect())
+    }
+
+    pub(super) fn first_needed_row(&self) -> usize {
+        let needed_row = |finder: &EdgeFinder| match finder.edge {
+            FrameEdge::Unbounded | FrameEdge::Rows(_) => usize::MAX,
+            FrameEdge::Position { .. } | FrameEdge::Value { .. } => finder.bound,
+        };
+        needed_row(&self.start).min(needed_row(&self.end))
+    }
+}
+
+/// Adds an offset to a position. Offsets do not apply to nulls, which are all peers.
+fn shift_position(position: i128, offset: i64) -> i128 {
+    if position.abs() == NULL_POSITION { position } else { position + i128::from(offset) }
+}
+
+/// Moves a value by a distance as DataFusion does. Returns `None` if that overflows.
+fn shift_value(value: &ScalarValue, distance: &ScalarValue, is_added: bool) -> Option<ScalarValue> {
+    if value.is_null() {
+        Some(value.clone())
+    } else if is_added {
+        value.add_checked(distance).ok()
+    } else {
+        value.sub_checked(if value.is_unsigned() && value < distance { value } else { distance }).ok()
+    }
+}
+
+struct EdgeFinder {
+    edge: FrameEdge,
+    is_end: bool,
+    /// The bound of the previous row, from which a search continues.
+    bound: usize,
+    /// The cursors at the current row and at the bound.
+    positions: [ColumnCursor<i128>; 2],
+    values: [ColumnCursor<ScalarValue>; 2],
+}
+
+impl EdgeFinder {
+    fn find(&mut self, buffer: &RowBuffer, rows: &[usize], partitions: &[FrameBounds]) -> Result<Vec<usize>> {
+        let mut bounds = Vec::with_capacity(rows.len());
+        let rows = rows.iter().copied().zip(partitions);
+        match &self.edge {
+            FrameEdge::Unbounded => {
+                bounds.extend(partitions.iter().map(|partition| if self.is_end { partition.end } else { partition.start }));
+            }
+            FrameEdge::Rows(offset) => bounds.extend(rows.map(|(row, partition)| {
+                (row + usize::from(self.is_end)).saturating_add_signed(*offset as isize).clamp(partition.start, partition.end)
+            })),
+            FrameEdge::Position { group, offset, options } => {
+                let [current, probe] = &mut self.positions;
+                let decode = |column: &ArrayRef| decode_positions(column, *options);
+                for (row, partition) in rows {
+                    let limit = shift_position(*current.get(buffer, *group, row, decode)?, *offset) + i128::from(self.is_end);
+                    self.bound = self.bound.max(partition.start);
+                    while self.bound < partition.end && *probe.get(buffer, *group, self.bound, decode)? < limit {
+                        self.bound += 1;
                     }
+                    bounds.push(self.bound);
+                }
+            }
+            FrameEdge::Value { group, distance, is_preceding, options } => {
+                let [current, probe] = &mut self.values;
+                let last_skipped = if self.is_end { Ordering::Equal } else { Ordering::Less };
+                for (row, partition) in rows {
+                    let value = current.get(buffer, *group, row, decode_scalars)?;
+                    let target = shift_value(value, distance, *is_preceding == options.descending);
+                    self.bound = self.bound.max(if target.is_none() && !is_preceding { partition.end } else { partition.start });
+                    while target.is_some() && self.bound < partition.end {
+                        let candidate = std::slice::from_ref(probe.get(buffer, *group, self.bound, decode_scalars)?);
+                        if compare_rows(candidate, target.as_slice(), &[*options])? > last_skipped {
+                            break;
+                        }
+                        self.bound += 1;
+                    }
+                    bounds.push(self.bound);
                 }
             }
         }
+        Ok(bounds)
     }
 }

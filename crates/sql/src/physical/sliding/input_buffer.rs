@@ -17,6 +17,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use super::bucket_results::{BucketResults, MarkedRow};
 use super::entity_partitions::{EntitySlot, MAX_BUCKETS, MAX_ENTITIES_PER_BUCKET, PartitionedRun, concat_columns};
 use super::key_interner::KeyInterner;
+use super::resources::WindowResources;
 use crate::physical::sliding::bucket_results::{MarkedWindowSpec, evaluate_to_array};
 
 /// The maximum size of the buffer in bytes. Row indices and string offsets are 32-bit.
@@ -132,7 +133,7 @@ impl WindowInputBuffer {
 
     /// Returns an iterator over the marked rows and their window results, in sort order. Each output batch is computed
     /// from about `2 * batch_size` input rows.
-    pub(super) fn into_results(self, batch_size: usize) -> Result<BucketResults> {
+    pub(super) fn into_results(self, batch_size: usize, resources: WindowResources) -> Result<BucketResults> {
         let rows_per_bucket = self.rows_per_bucket(batch_size);
         let Self { spec, memory, batches, entities, counts, .. } = self;
         let slots = assign_slots(&spec, entities, &counts, rows_per_bucket)?;
@@ -158,7 +159,7 @@ impl WindowInputBuffer {
             Some(time_range) => partition_events(&spec, batches, (&slots, time_range), 2 * rows_per_bucket)?,
             None => Vec::new(),
         };
-        Ok(BucketResults { spec, _memory: memory, runs, marked_batch, pending: marked_rows.into_iter() })
+        Ok(BucketResults { spec, _memory: memory, resources, runs, marked_batch, pending: marked_rows.into_iter() })
     }
 }
 

@@ -1,21 +1,30 @@
-//! Vectorized sliding window aggregates: `count`, `count(DISTINCT)`, `sum`, `avg`, `min` and `max`.
+//! Window operators that are vectorized and spill to disk.
 //!
-//! They support frames that end at or before the current row, and compute each function in one pass over a column.
-//! DataFusion's window operators evaluate every frame and value separately, which takes twenty times as long. Plans are
-//! optimized and serialized with DataFusion's operators; [`substitute_operators`](super::substitute_operators())
-//! replaces them just before execution.
+//! DataFusion's operators evaluate every frame and value separately, which takes twenty times as long, and buffer rows
+//! outside the memory pool. Plans are optimized and serialized with DataFusion's operators;
+//! [`substitute_operators`](super::substitute_operators()) replaces them just before execution.
 //!
 //! There are two operators. `SlidingExec` streams over sorted input. `SortFreeWindowExec` also replaces the sort below
 //! the window when results are needed only for *marked* rows, that is, rows with a true flag column. Point-in-time
 //! features, which aggregate the events that precede each training row, have this form.
 
 mod bucket_results;
+mod calls;
+mod column_groups;
 mod entity_partitions;
 mod frames;
+mod hypothesis_tests;
 mod incremental;
 mod input_buffer;
 mod key_interner;
+mod min_max;
+mod multiset;
+mod order_statistics;
+mod positional;
 mod range_aggregates;
+mod resources;
+mod rolling_aggregates;
+mod row_buffer;
 mod sort_free;
 mod stream;
 #[cfg(test)]
@@ -27,10 +36,9 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::window::WindowExpr;
 use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{
@@ -39,8 +47,8 @@ use datafusion::physical_plan::{
 
 use crate::unary;
 use crate::workarounds::reset_equivalence_properties::{ResetEquivalencesExec, corrected_window_properties};
-use frames::{RangeOrder, SlidingFrame};
-use incremental::WindowCall;
+use calls::WindowSpec;
+use resources::WindowResources;
 
 /// Returns a vectorized replacement for `node` if it is a supported window operator.
 pub(super) fn substitute_sliding_window(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
@@ -76,20 +84,6 @@ pub(super) fn restrict_window_to_marked_rows(node: &Arc<dyn ExecutionPlan>) -> R
     input.map(|input| Arc::clone(node).replace_children(vec![input], keep_properties())).transpose()
 }
 
-/// The window functions that one operator computes.
-#[derive(Debug, Clone)]
-struct WindowSpec {
-    /// The `PARTITION BY` expressions. The rows of a partition are contiguous in the input.
-    partition_by: Vec<Arc<dyn PhysicalExpr>>,
-    /// The `ORDER BY` column of `RANGE` frames.
-    order: Option<RangeOrder>,
-    /// The distinct frames of the calls.
-    frames: Vec<SlidingFrame>,
-    calls: Vec<WindowCall>,
-    /// The index of the Boolean input column that marks the rows to compute, or `None` for all rows.
-    marker_column: Option<usize>,
-}
-
 /// A vectorized replacement for a DataFusion window operator.
 #[derive(Debug, Clone)]
 struct SlidingExec {
@@ -98,22 +92,24 @@ struct SlidingExec {
     original: Arc<dyn ExecutionPlan>,
     windows: Arc<WindowSpec>,
     properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
 }
 
 impl SlidingExec {
-    /// Returns `None` if `original` is not a window operator, or has an unsupported function or frame.
+    /// Returns `None` if `original` is not a window operator, or has an unknown function.
     fn try_from_plan(original: &Arc<dyn ExecutionPlan>) -> Option<Self> {
         let (calls, input) = match (original.downcast_ref::<WindowAggExec>(), original.downcast_ref::<BoundedWindowAggExec>()) {
             (Some(node), _) => (node.window_expr(), node.input()),
             (_, Some(node)) if node.input_order_mode == InputOrderMode::Sorted => (node.window_expr(), node.input()),
             _ => return None,
         };
-        let windows = Arc::new(WindowSpec::from_window_exprs(calls, input)?);
+        let windows = Arc::new(WindowSpec::from_window_exprs(calls, &input.schema())?);
         Some(Self {
             input: Arc::clone(input),
             original: Arc::clone(original),
             windows,
             properties: corrected_window_properties(original).ok()?,
+            metrics: ExecutionPlanMetricsSet::new(),
         })
     }
 
@@ -124,11 +120,12 @@ impl SlidingExec {
     }
 
     /// Returns an operator that computes only the rows marked by `marker_column`, or `None` if that column is not
-    /// Boolean.
+    /// Boolean or a function needs all rows.
     fn restrict_to_marked(&self, marker_column: usize) -> Option<Arc<dyn ExecutionPlan>> {
         let is_boolean =
             self.input.schema().fields().get(marker_column).is_some_and(|field| *field.data_type() == DataType::Boolean);
-        is_boolean.then(|| sort_free::fuse_with_sort(self.clone().with_marker_column(marker_column)))
+        (is_boolean && self.windows.can_skip_rows())
+            .then(|| sort_free::fuse_with_sort(self.clone().with_marker_column(marker_column)))
     }
 
     fn with_marker_column(self, marker_column: usize) -> Self {
@@ -146,33 +143,12 @@ impl SlidingExec {
     }
 }
 
-impl WindowSpec {
-    /// Collects the calls and their distinct frames. Returns `None` if any function or frame is unsupported.
-    fn from_window_exprs(calls: &[Arc<dyn WindowExpr>], input: &Arc<dyn ExecutionPlan>) -> Option<Self> {
-        let (first, schema) = (calls.first()?, input.schema());
-        let mut windows = Self {
-            partition_by: first.partition_by().to_vec(),
-            order: RangeOrder::from_sort_exprs(first.order_by(), &schema),
-            frames: Vec::new(),
-            calls: Vec::new(),
-            marker_column: None,
-        };
-        for call in calls {
-            let frame = SlidingFrame::from_window_frame(call.get_window_frame(), windows.order.as_ref())?;
-            let frame_index = windows.frames.iter().position(|existing| *existing == frame).unwrap_or(windows.frames.len());
-            if frame_index == windows.frames.len() {
-                windows.frames.push(frame);
-            }
-            windows.calls.push(WindowCall::from_window_expr(call.as_ref(), frame_index, &schema)?);
-        }
-        Some(windows)
-    }
-}
-
 impl DisplayAs for SlidingExec {
-    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SlidingExec: ")?;
-        self.original.fmt_as(format, f)
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let schema = self.original.schema();
+        let names: Vec<&str> =
+            schema.fields().iter().skip(self.input.schema().fields().len()).map(|field| field.name().as_str()).collect();
+        write!(f, "SlidingExec: {}", names.join(", "))
     }
 }
 
@@ -187,8 +163,13 @@ impl ExecutionPlan for SlidingExec {
         vec![true]
     }
 
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let resources = WindowResources::new(&context, &self.metrics, partition);
         let input = self.input.execute(partition, context)?;
-        Ok(stream::sliding_window_stream(input, Arc::clone(&self.windows), self.original.schema()))
+        stream::sliding_window_stream(input, Arc::clone(&self.windows), self.original.schema(), resources)
     }
 }

@@ -1,22 +1,25 @@
-//! Evaluates window aggregates over row ranges of a column that is entirely in memory, for the sort-free window
-//! operator.
+//! Evaluates window aggregates over row ranges of a column that is entirely in memory.
 //!
 //! Precomputed data is shared by all frames. Counts and sums are differences of prefix sums, and minimums and maximums
 //! are found without data-dependent branches.
 
 use std::cell::OnceCell;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, UInt64Array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Float64Type};
+use arrow::compute::{cast, take};
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use arrow::row::RowConverter;
 use datafusion::common::Result;
 use sheaf_numeric::reproducible::ExactPrefixSums;
 
+use super::calls::AggregateMethod;
 use super::frames::FrameBounds;
-use super::incremental::{WindowAggregate, WindowCall, integer_sort_keys};
-use crate::functions::min_max_total_order::from_sort_key;
+use crate::functions::aggregates::statistic::AggregateStatistic;
+use crate::functions::min_max_total_order::nested::comparison_field;
+use crate::functions::min_max_total_order::{from_sort_key, to_sort_key};
 
 /// An argument column with its precomputed prefix sums and sort keys.
 pub(super) struct RangeAggregator<'a> {
@@ -43,23 +46,18 @@ impl<'a> RangeAggregator<'a> {
         Self { column, nulls, prefix_sums: OnceCell::new(), keys: None }
     }
 
-    /// Evaluates `call` for frames whose bounds only move forward. `unbounded_start` is true if the frames start at the
-    /// first row of their window partition.
-    pub(super) fn evaluate(&mut self, call: &WindowCall, frames: &[FrameBounds], unbounded_start: bool) -> Result<ArrayRef> {
-        let result = match call.function {
-            WindowAggregate::Count => {
-                Some(Arc::new(Int64Array::from_iter_values(frames.iter().map(|frame| self.count(frame) as i64))) as _)
+    /// Evaluates an aggregate without DISTINCT. Returns `None` if prefix sums do not suit the function or the values.
+    pub(super) fn subtract_prefixes(&self, method: AggregateMethod, frames: &[FrameBounds]) -> Option<ArrayRef> {
+        match method {
+            AggregateMethod::Count => {
+                Some(Arc::new(Int64Array::from_iter_values(frames.iter().map(|frame| self.count(frame) as i64))))
             }
-            WindowAggregate::FloatSum => self.sums(frames, |prefix_sums, frame| prefix_sums.sum(frame.start..frame.end)),
-            WindowAggregate::Mean => self
-                .sums(frames, |prefix_sums, frame| prefix_sums.sum_divided_by(frame.start..frame.end, self.count(frame).max(1))),
-            // Inverting all bits of the keys reverses their order, so the maximum becomes the minimum.
-            WindowAggregate::Min => self.min_or_max(frames, !0)?,
-            WindowAggregate::Max => self.min_or_max(frames, 0)?,
-            WindowAggregate::CountDistinct | WindowAggregate::IntegerSum => None,
-        };
-        // Fall back to incremental evaluation if there is no faster method for this function or these values.
-        result.map_or_else(|| call.evaluate(&mut call.initial_state(), frames, (self.column, 0), unbounded_start), Ok)
+            AggregateMethod::Exact(AggregateStatistic::Sum) => self.sums(frames, |sums, frame| sums.sum(frame.start..frame.end)),
+            AggregateMethod::Exact(AggregateStatistic::Mean) => {
+                self.sums(frames, |sums, frame| sums.sum_divided_by(frame.start..frame.end, self.count(frame).max(1)))
+            }
+            _ => None,
+        }
     }
 
     /// Returns the number of non-null values in the frame.
@@ -97,23 +95,64 @@ impl<'a> RangeAggregator<'a> {
         )))
     }
 
-    /// Returns the maximum of each frame after XORing the keys with `flip_mask`, so a mask of all ones gives the
-    /// minimum. Returns `None` if the type has no integer keys.
-    fn min_or_max(&mut self, frames: &[FrameBounds], flip_mask: i64) -> Result<Option<ArrayRef>> {
+    /// Returns the minimum or the maximum of each frame.
+    pub(super) fn min_or_max(&mut self, frames: &[FrameBounds], is_min: bool) -> Result<ArrayRef> {
         if self.keys.is_none() {
             self.keys = integer_sort_keys(self.column)?;
         }
-        let Some(keys) = self.keys.take() else { return Ok(None) };
+        let Some(keys) = self.keys.take() else {
+            return Ok(take(self.column, &UInt64Array::from(find_extreme_rows(self.column, frames, is_min)?), None)?);
+        };
+        // Inverting all bits of the keys reverses their order, so the maximum becomes the minimum.
+        let flip_mask = if is_min { !0 } else { 0 };
         // Give nulls the key that is smallest after flipping, so that they never win.
         let keys = self.fill_nulls(keys, i64::MIN ^ flip_mask);
         let (extrema, nulls) = (sliding_max(&keys, flip_mask, frames), self.result_nulls(frames));
         self.keys = Some(keys);
-        Ok(Some(match self.column.data_type() {
+        Ok(match self.column.data_type() {
             DataType::Float64 => Arc::new(Float64Array::new(extrema.into_iter().map(from_sort_key).collect(), nulls)),
             DataType::Date32 => cast(&cast(&Int64Array::new(extrema.into(), nulls), &DataType::Int32)?, &DataType::Date32)?,
             data_type => cast(&Int64Array::new(extrema.into(), nulls), data_type)?,
-        }))
+        })
     }
+}
+
+/// Returns order-preserving integer keys for `column`, or `None` if its type has none.
+fn integer_sort_keys(column: &ArrayRef) -> Result<Option<Vec<i64>>> {
+    let integers = match column.data_type() {
+        DataType::Float64 => {
+            return Ok(Some(column.as_primitive::<Float64Type>().values().iter().map(|x| to_sort_key(*x)).collect()));
+        }
+        DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Timestamp(..) => {
+            cast(column, &DataType::Int64)?
+        }
+        DataType::Date32 => cast(&cast(column, &DataType::Int32)?, &DataType::Int64)?,
+        _ => return Ok(None),
+    };
+    Ok(Some(integers.as_primitive::<Int64Type>().values().to_vec()))
+}
+
+/// Returns the last row with the minimum or maximum of each frame, using a monotonic queue over Arrow's row format.
+pub(super) fn find_extreme_rows(column: &ArrayRef, frames: &[FrameBounds], is_min: bool) -> Result<Vec<Option<u64>>> {
+    let keys = RowConverter::new(vec![comparison_field(column.data_type())])?.convert_columns(std::slice::from_ref(column))?;
+    let dominates = |a: usize, b: usize| if is_min { keys.row(a) <= keys.row(b) } else { keys.row(a) >= keys.row(b) };
+    let nulls = column.logical_nulls();
+    let mut candidates = VecDeque::<usize>::new();
+    let mut end = 0;
+    let find_row = |frame: &FrameBounds| {
+        for row in (frame.start.max(end)..frame.end).filter(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row))) {
+            while candidates.back().is_some_and(|last| dominates(row, *last)) {
+                candidates.pop_back();
+            }
+            candidates.push_back(row);
+        }
+        end = frame.end;
+        while candidates.front().is_some_and(|first| *first < frame.start) {
+            candidates.pop_front();
+        }
+        candidates.front().map(|row| *row as u64)
+    };
+    Ok(frames.iter().map(find_row).collect())
 }
 
 /// Computes a sliding maximum with the two-stack queue algorithm, which reads each row at most twice.

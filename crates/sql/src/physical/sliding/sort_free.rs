@@ -13,6 +13,7 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::LexOrdering;
+use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
@@ -23,6 +24,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::SlidingExec;
 use super::input_buffer::WindowInputBuffer;
+use super::resources::WindowResources;
 use crate::physical::sliding::bucket_results::MarkedWindowSpec;
 use crate::unary;
 
@@ -71,11 +73,16 @@ impl ExecutionPlan for SortFreeWindowExec {
         self.sliding.properties()
     }
 
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.sliding.metrics.clone_inner())
+    }
+
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, Arc::clone(&context))?;
         let memory = MemoryConsumer::new(CONSUMER).with_can_spill(true).register(context.memory_pool());
         let buffer = WindowInputBuffer::new(Arc::clone(&self.spec), memory)?;
-        let rows = stream::once(buffer_and_evaluate(input, buffer, Arc::clone(&self.spec), context)).try_flatten();
+        let resources = WindowResources::new(&context, &self.sliding.metrics, partition);
+        let rows = stream::once(buffer_and_evaluate(input, buffer, Arc::clone(&self.spec), context, resources)).try_flatten();
         Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.spec.output), rows)))
     }
 }
@@ -86,20 +93,21 @@ async fn buffer_and_evaluate(
     mut buffer: WindowInputBuffer,
     spec: Arc<MarkedWindowSpec>,
     context: Arc<TaskContext>,
+    resources: WindowResources,
 ) -> Result<SendableRecordBatchStream> {
     while let Some(batch) = input.next().await {
         if !buffer.add(batch?)? {
-            return fall_back_to_sort(buffer.into_batches(), input, &spec, context);
+            return fall_back_to_sort(buffer.into_batches(), input, &spec, context, resources);
         }
     }
     let batch_size = context.session_config().batch_size();
     if !buffer.reserve_for_processing(batch_size) {
         let empty_input = RecordBatchStreamAdapter::new(Arc::clone(&spec.input), stream::empty());
-        return fall_back_to_sort(buffer.into_batches(), Box::pin(empty_input), &spec, context);
+        return fall_back_to_sort(buffer.into_batches(), Box::pin(empty_input), &spec, context, resources);
     }
     // Release the resources of the exhausted input before computing the results.
     drop(input);
-    let rows = buffer.into_results(batch_size)?;
+    let rows = buffer.into_results(batch_size, resources)?;
     Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&spec.output), stream::iter(rows))))
 }
 
@@ -109,6 +117,7 @@ fn fall_back_to_sort(
     remaining_input: SendableRecordBatchStream,
     spec: &MarkedWindowSpec,
     context: Arc<TaskContext>,
+    resources: WindowResources,
 ) -> Result<SendableRecordBatchStream> {
     let rows = stream::iter(buffered_batches).map(Ok::<RecordBatch, DataFusionError>).chain(remaining_input);
     let rows: SendableRecordBatchStream = Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&spec.input), rows));
@@ -123,7 +132,7 @@ fn fall_back_to_sort(
         None,
     )?;
     let rows = SortExec::new(spec.sort.clone(), Arc::new(table)).execute(0, context)?;
-    Ok(super::stream::sliding_window_stream(rows, Arc::clone(&spec.windows), Arc::clone(&spec.output)))
+    super::stream::sliding_window_stream(rows, Arc::clone(&spec.windows), Arc::clone(&spec.output), resources)
 }
 
 /// Adapts a partially consumed stream to a table partition that can be read once.

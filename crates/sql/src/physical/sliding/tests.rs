@@ -144,7 +144,7 @@ async fn marked_rows_match_the_full_computation() {
 }
 
 #[tokio::test]
-async fn unsupported_windows_are_not_substituted() {
+async fn other_frames_and_functions_match_datafusion() {
     let batch = random_rows(50);
     for call in [
         "sum(x) OVER (PARTITION BY k ORDER BY t DESC RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW)",
@@ -155,7 +155,7 @@ async fn unsupported_windows_are_not_substituted() {
         "stddev(x) OVER (PARTITION BY k ORDER BY t)",
     ] {
         let (expected, actual, is_substituted) = compare_calls(&batch, call).await;
-        assert!(!is_substituted && expected == actual, "{call}");
+        assert!(is_substituted && expected == actual, "{call}");
     }
 }
 
