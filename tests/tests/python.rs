@@ -157,6 +157,11 @@ fn row_positions_and_ordered_and_partitioned_output() {
 }
 
 #[test]
+fn scans_read_only_what_is_needed() {
+    passes("test_scans");
+}
+
+#[test]
 fn outputs_have_few_files_with_the_same_bytes_on_any_cluster() {
     passes("test_output_files");
 }
