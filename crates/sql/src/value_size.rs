@@ -16,6 +16,9 @@ pub(crate) fn measure_rows(array: &dyn Array, rows: Range<usize>) -> usize {
     let content = match array.data_type() {
         DataType::Utf8 => to_children(array.as_string::<i32>().value_offsets(), &rows).len(),
         DataType::Binary => to_children(array.as_binary::<i32>().value_offsets(), &rows).len(),
+        DataType::LargeUtf8 => to_children(array.as_string::<i64>().value_offsets(), &rows).len(),
+        DataType::LargeBinary => to_children(array.as_binary::<i64>().value_offsets(), &rows).len(),
+        DataType::FixedSizeBinary(width) => return rows.len() * width.as_usize(),
         DataType::List(_) => {
             measure_rows(array.as_list::<i32>().values(), to_children(array.as_list::<i32>().value_offsets(), &rows))
         }

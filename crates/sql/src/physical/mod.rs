@@ -6,6 +6,7 @@ mod runtime_filter;
 mod scan_order;
 mod sequential_union;
 mod sliding;
+mod sort;
 mod string_view_filter;
 mod timestamp_arithmetic;
 mod unnest_input;

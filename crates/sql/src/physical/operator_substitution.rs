@@ -15,6 +15,7 @@ use super::list_window::substitute_list_window;
 use super::runtime_filter::add_runtime_filters;
 use super::scan_order::skip_sort;
 use super::sliding::{restrict_window_to_marked_rows, substitute_sliding_window};
+use super::sort::substitute_sort;
 use super::string_view_filter::substitute_string_view_filter;
 use super::timestamp_arithmetic::substitute_timestamp_arithmetic;
 use super::unnest_input::split_unnest_input;
@@ -39,6 +40,7 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
     // This is a second pass, because the first matches filters to windows through the original `ProjectionExec` nodes.
     let substituted = substituted.data.transform_up(|node| {
         let substituted = substitute_string_view_filter(&node)?
+            .or(substitute_sort(&node)?)
             .or(split_unnest_input(&node)?)
             .or_else(|| substitute_list_window(&node))
             .or_else(|| substitute_timestamp_arithmetic(&node))

@@ -26,6 +26,7 @@ use super::SlidingExec;
 use super::input_buffer::WindowInputBuffer;
 use super::resources::WindowResources;
 use crate::physical::sliding::bucket_results::MarkedWindowSpec;
+use crate::physical::sort::substitute_sort;
 use crate::unary;
 
 /// The name of this operator's consumer in the memory pool.
@@ -131,7 +132,8 @@ fn fall_back_to_sort(
         /* infinite */ false,
         None,
     )?;
-    let rows = SortExec::new(spec.sort.clone(), Arc::new(table)).execute(0, context)?;
+    let sort: Arc<dyn ExecutionPlan> = Arc::new(SortExec::new(spec.sort.clone(), Arc::new(table)));
+    let rows = substitute_sort(&sort)?.unwrap_or(sort).execute(0, context)?;
     super::stream::sliding_window_stream(rows, Arc::clone(&spec.windows), Arc::clone(&spec.output), resources)
 }
 

@@ -183,7 +183,7 @@ impl MemoryPool for LimitedBufferPool {
     fn shrink(&self, _: &MemoryReservation, _: usize) {}
 
     fn try_grow(&self, held: &MemoryReservation, more: usize) -> Result<()> {
-        self.sorted.fetch_or(held.consumer().name().starts_with("ExternalSorter"), Ordering::Relaxed);
+        self.sorted.fetch_or(held.consumer().name() == "sort", Ordering::Relaxed);
         match held.consumer().name() == CONSUMER && held.size() + more > self.max_bytes {
             true => Err(DataFusionError::ResourcesExhausted("no more".to_owned())),
             false => Ok(()),

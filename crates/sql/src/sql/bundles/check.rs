@@ -9,8 +9,8 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Distinct, Expr, Join, LogicalPlan};
 
 use super::whole_rows::is_set_operation;
-use super::{UNUSED, has_bundles, sort_key};
-use crate::bundle_schema::{BUNDLE_PREFIX, bundle_members};
+use super::{UNUSED, has_bundles};
+use crate::bundle_schema::{BUNDLE_PREFIX, TIE_BREAKER, bundle_members};
 use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Returns whether bundles only pass through the plan under their own names, break ties, or are compared with themselves.
@@ -53,7 +53,7 @@ fn uses_bundle(expr: &Expr) -> bool {
     let search = expr.apply(|expr| {
         Ok(match expr {
             // `tie_breaker` accepts bundles as arguments, so these do not count as uses.
-            Expr::ScalarFunction(call) if call.name() == sort_key::NAME && call.args.iter().all(is_pass_through) => {
+            Expr::ScalarFunction(call) if call.name() == TIE_BREAKER && call.args.iter().all(is_pass_through) => {
                 TreeNodeRecursion::Jump
             }
             Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => continue_if(!column.name.starts_with(BUNDLE_PREFIX)),

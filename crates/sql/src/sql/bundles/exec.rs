@@ -5,8 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StructArray};
-use arrow::compute::{is_null, nullif};
+use arrow::array::{ArrayRef, RecordBatch, StructArray};
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, DataFusionError, Result, Statistics, internal_err};
@@ -19,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_formats::batches;
 
 use super::{bundle_field, flat_schema};
-use crate::bundle_schema::bundle_members;
+use crate::bundle_schema::{bundle_members, expand_array};
 use crate::size_estimate::estimate_row_width;
 use crate::unary;
 use crate::unary::unknown_partitioning;
@@ -103,16 +102,6 @@ fn split_runs<'a, T>(runs: &'a [ColumnRun], items: &'a [T]) -> impl Iterator<Ite
 /// Returns the rows with each bundle replaced by its columns.
 pub fn expand_rows(rows: &RecordBatch) -> Result<RecordBatch> {
     BatchLayout::Flat.convert_batch(rows, rows.schema_ref(), &Arc::new(flat_schema(rows.schema_ref())))
-}
-
-/// Returns the columns in a bundle. They are null where an outer join made the bundle null.
-pub(super) fn expand_array(bundle: &ArrayRef) -> Result<Vec<ArrayRef>> {
-    let Some(bundle) = bundle.as_struct_opt() else { return internal_err!("a bundle has the type {}", bundle.data_type()) };
-    if bundle.null_count() == 0 {
-        return Ok(bundle.columns().to_vec());
-    }
-    let null_mask = is_null(bundle)?;
-    bundle.columns().iter().map(|column| nullif(column.as_ref(), &null_mask).map_err(DataFusionError::from)).collect()
 }
 
 /// Changes the layout of each batch. It runs right above a scan or at the top of an optimized plan, so no optimizer rule

@@ -13,11 +13,7 @@ use arrow::row::{RowConverter, SortField};
 use datafusion::common::Result;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 
-use super::exec::expand_array;
-use crate::bundle_schema::bundle_members;
-
-/// The name of the function.
-pub(super) const NAME: &str = "tie_breaker";
+use crate::bundle_schema::{TIE_BREAKER, bundle_members, expand_array};
 
 /// Returns the `tie_breaker` UDF.
 pub(crate) fn tie_breaker() -> ScalarUDF {
@@ -27,7 +23,7 @@ pub(crate) fn tie_breaker() -> ScalarUDF {
 /// Returns the arguments of `key` if it is a `tie_breaker` call, and otherwise `key` itself.
 pub(in crate::sql) fn compared_values(key: &Expr) -> &[Expr] {
     match key {
-        Expr::ScalarFunction(call) if call.name() == NAME => &call.args,
+        Expr::ScalarFunction(call) if call.name() == TIE_BREAKER => &call.args,
         other => std::slice::from_ref(other),
     }
 }
@@ -37,7 +33,7 @@ struct TieBreaker;
 
 impl ScalarUDFImpl for TieBreaker {
     fn name(&self) -> &str {
-        NAME
+        TIE_BREAKER
     }
 
     fn signature(&self) -> &Signature {

@@ -18,10 +18,9 @@ use datafusion::logical_expr::{
 };
 use sheaf_spark::sort_keys::normalize_floats;
 
-use super::exec::expand_array;
 use super::has_bundles;
 use super::sort_key::tie_breaker;
-use crate::bundle_schema::{BUNDLE_PREFIX, bundle_members};
+use crate::bundle_schema::{BUNDLE_PREFIX, bundle_members, expand_array};
 use crate::traversal::PlanTraversal;
 
 /// Returns the function `normalize_bundle`.
