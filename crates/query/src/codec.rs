@@ -22,7 +22,7 @@ use sheaf_sql::blocking::run_blocking;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::model_source::ModelLoader;
 use sheaf_sql::models::ModelFunc;
-use sheaf_sql::physical::{RequireSinglePartitionExec, ResetEquivalencesExec, SequentialUnionExec};
+use sheaf_sql::physical::{RequireSinglePartitionExec, ResetEquivalencesExec, SequentialUnionExec, TopRowsExec, TopRowsSpec};
 use sheaf_sql::python::{GroupKeyExec, PythonFunc, PythonTableExec, PythonTableSpec};
 use sheaf_sql::recursion::{RecursionExec, RecursionSpec};
 use sheaf_sql::scan::read_files::{ReadFilesExec, ReadFilesSpec};
@@ -76,6 +76,8 @@ enum EncodedOperator {
     Bundle(BatchLayout),
     /// A [`GroupKeyExec`] with its key columns and its number of buckets.
     GroupKey(Vec<String>, u32),
+    /// A [`TopRowsExec`].
+    TopRows(TopRowsSpec),
     /// A [`PythonTableExec`].
     PythonTable(Box<PythonTableSpec>),
     /// A [`RowPositionExec`] with the index of its column.
@@ -198,6 +200,7 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::Shards(options) => Arc::new(ShardsExec::new(input, options)),
             EncodedOperator::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
             EncodedOperator::GroupKey(by, buckets) => Arc::new(GroupKeyExec::new(input, by, buckets)),
+            EncodedOperator::TopRows(spec) => Arc::new(TopRowsExec::try_new(input, spec)?),
             EncodedOperator::PythonTable(spec) => Arc::new(PythonTableExec::try_new(input, *spec, self.host.clone())?),
             EncodedOperator::ReadFiles(spec) => Arc::new(ReadFilesExec::try_new(input, spec)?),
             EncodedOperator::RowPosition(column) => Arc::new(RowPositionExec::new(input, column)),
@@ -228,6 +231,8 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::Bundle(bundle.layout().clone())
         } else if let Some(keys) = node.downcast_ref::<GroupKeyExec>() {
             EncodedOperator::GroupKey(keys.by().to_vec(), keys.buckets())
+        } else if let Some(top_rows) = node.downcast_ref::<TopRowsExec>() {
+            EncodedOperator::TopRows(top_rows.spec().clone())
         } else if let Some(table) = node.downcast_ref::<PythonTableExec>() {
             EncodedOperator::PythonTable(Box::new(table.spec().clone()))
         } else if let Some(files) = node.downcast_ref::<ReadFilesExec>() {

@@ -20,6 +20,7 @@ const OPERATOR_LABELS: &[(&str, &str)] = &[
     ("CrossJoin", "cross join"),
     ("Join", "join without keys"),
     ("Window", "window"),
+    ("TopRows", "top rows per key"),
     ("Filter", "filter"),
     ("SortExec", "sort"),
     ("SortPreserving", "merge"),

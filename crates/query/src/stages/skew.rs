@@ -15,7 +15,7 @@ use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode, SortMergeJoinExec};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::unnest::UnnestExec;
-use sheaf_sql::physical::with_inputs;
+use sheaf_sql::physical::{TopRowsExec, with_inputs};
 use sheaf_sql::traversal::TreeTraversal;
 
 use super::adaptive::{measure, regroup};
@@ -78,7 +78,8 @@ fn find_candidates<'a>(node: &'a PlanRef, path: &[usize], is_joined: bool) -> Ve
     if is_joined && (node.is::<ShuffleReaderExec>() || node.is::<UnresolvedShuffleExec>()) {
         return vec![Candidate { reader: node, path: path.to_vec() }];
     }
-    let is_partial = node.downcast_ref::<AggregateExec>().is_some_and(|aggregate| *aggregate.mode() == AggregateMode::Partial);
+    let is_partial = node.downcast_ref::<AggregateExec>().is_some_and(|aggregate| *aggregate.mode() == AggregateMode::Partial)
+        || node.downcast_ref::<TopRowsExec>().is_some_and(|top_rows| top_rows.spec().is_partial());
     let join_type = partitioned_join_type(node);
     let inputs: &[usize] = match join_type {
         Some(JoinType::Inner) => &[0, 1],

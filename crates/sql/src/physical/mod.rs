@@ -9,6 +9,7 @@ mod sliding;
 mod sort;
 mod string_view_filter;
 mod timestamp_arithmetic;
+mod top_rows;
 mod unnest_input;
 
 use std::sync::Arc;
@@ -31,6 +32,8 @@ pub use operator_substitution::substitute_operators;
 pub use scan_order::is_in_scan_order;
 pub use sequential_union::SequentialUnionExec;
 use sequential_union::SequentialUnionRule;
+use top_rows::TopRowsRule;
+pub use top_rows::{TopRowsExec, TopRowsSpec};
 
 /// The name of the DataFusion rule that chooses between a broadcast join and a partitioned join.
 pub const JOIN_SELECTION_RULE: &str = "join_selection";
@@ -49,6 +52,7 @@ pub fn rules() -> PhysicalRules {
     rules.retain(|rule| rule.name() != SORT_PUSHDOWN_RULE);
     rules.insert(position_after_join_selection(&rules), Arc::new(SequentialUnionRule));
     rules.insert(position_after_join_selection(&rules), Arc::new(DeclareRequirementsRule));
+    rules.insert(rules.iter().take_while(|rule| rule.name() != ENSURE_REQUIREMENTS_RULE).count(), Arc::new(TopRowsRule));
     rules.insert(0, Arc::new(scan_order::FirstRowsRule));
     rules.insert(0, Arc::new(RenumberLambdaVariablesRule));
     rules.into_iter().map(|rule| Arc::new(DeadlineRule(rule)) as _).collect()
