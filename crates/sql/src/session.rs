@@ -44,6 +44,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
         .with_file_formats(Vec::new())
         .with_table_functions(HashMap::new())
         .with_analyzer_rule(Arc::new(crate::sql::limits::InliningLimitRule))
+        .with_analyzer_rule(Arc::new(crate::relations::lowering::LowerToWindowsRule))
         .with_optimizer_rules(optimizer::guard_rules(Optimizer::default().rules))
         .with_physical_optimizer_rules(physical::rules())
         .with_query_planner(Arc::new(BundlePlanner));

@@ -1,5 +1,6 @@
 //! Physical optimizer rules and custom operators, shared by single-process and distributed execution.
 
+mod asof;
 mod list_window;
 mod operator_substitution;
 mod runtime_filter;

@@ -11,6 +11,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coalesce_batches::CoalesceBatchesExec;
 use datafusion::physical_plan::joins::CrossJoinExec;
 
+use super::asof::substitute_asof_window;
 use super::list_window::substitute_list_window;
 use super::runtime_filter::add_runtime_filters;
 use super::scan_order::skip_sort;
@@ -30,6 +31,9 @@ const BATCH_ROWS: usize = 8192;
 /// Returns `plan` with faster operators substituted where possible.
 pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let substituted = plan.transform_up(|node| {
+        if let Some(timeline) = substitute_asof_window(&node) {
+            return Ok(Transformed::yes(timeline));
+        }
         let substituted =
             match substitute_sliding_window(&node).or_else(|| coalesce_cross_join(&node)).or_else(|| skip_sort(&node)) {
                 Some(substituted) => Some(substituted),

@@ -1,7 +1,8 @@
 //! ASOF joins: match each left row with the nearest earlier or later right row that has the same keys.
 //!
 //! The left rows and the right times are sorted into one timeline per key. A running maximum or minimum gives each left
-//! row the time of its partner, and an equi-join on that time fetches the partner. No step builds all pairs of a key.
+//! row the time of its partner, and an equi-join on that time fetches the partner. This plan defines the result.
+//! Before it runs, [`asof_timeline`](super::asof_timeline) replaces the join.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, JoinType, Result, ScalarValue};
@@ -21,12 +22,12 @@ use crate::workarounds::domain_join::break_ties_by_all_columns;
 
 const HINT: &str = "write ON a.key = b.key AND a.time >= b.time, and apply other conditions in a subquery or in WHERE";
 const LEFT_COLUMN: &str = "__asof_left_";
-const LEFT_KEY: &str = "__asof_key_";
-const RIGHT_KEY: &str = "__asof_right_key_";
-const TIME: &str = "__asof_time";
-const IS_LEFT: &str = "__asof_is_left";
-const PARTNER_TIME: &str = "__asof_partner_time";
-const DUPLICATE: &str = "__asof_duplicate";
+pub(super) const LEFT_KEY: &str = "__asof_key_";
+pub(super) const RIGHT_KEY: &str = "__asof_right_key_";
+pub(super) const TIME: &str = "__asof_time";
+pub(super) const IS_LEFT: &str = "__asof_is_left";
+pub(super) const PARTNER_TIME: &str = "__asof_partner_time";
+pub(super) const DUPLICATE: &str = "__asof_duplicate";
 
 /// A comparison of the left table with the right one, whose operands have the same type.
 struct JoinTerm {
@@ -59,10 +60,14 @@ pub(super) fn plan(left: LogicalPlan, join: Join, context: &mut dyn RelationPlan
     let output: Vec<Expr> = left_columns.chain(columns(&right)).collect();
     let matched = find_partner_times(left, right.clone(), &keys, time, context)?;
 
-    // Keep one right row for each key and time.
+    // Keep one right row for each key and time that can match.
     let right_keys = numbered_columns(RIGHT_KEY, keys.len() + 1);
     let operands = keys.iter().chain([time]).map(|term| term.right.clone()).collect();
-    let partners = number_duplicates(append(right, with_numbered_names(RIGHT_KEY, operands))?, right_keys.clone(), DUPLICATE)?;
+    let strict_keys = keys.iter().zip(&right_keys).filter(|(term, _)| term.op == Operator::Eq);
+    let can_match =
+        strict_keys.fold(right_keys[keys.len()].clone().is_not_null(), |all, (_, key)| all.and(key.clone().is_not_null()));
+    let candidates = filter(append(right, with_numbered_names(RIGHT_KEY, operands))?, can_match)?;
+    let partners = number_duplicates(candidates, right_keys.clone(), DUPLICATE)?;
     let partners = filter(partners, ident(DUPLICATE).eq(lit(1_u64)))?;
 
     let left_keys = numbered_columns(LEFT_KEY, keys.len()).into_iter().zip(keys.iter().map(|key| key.op));

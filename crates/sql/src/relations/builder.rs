@@ -9,7 +9,8 @@ use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::type_coercion::binary::comparison_coercion;
 use datafusion::logical_expr::{
-    Expr, LogicalPlan, LogicalPlanBuilder, SortExpr, Window, WindowFrame, WindowFunctionDefinition, ident, lit,
+    Expr, LogicalPlan, LogicalPlanBuilder, SortExpr, Window, WindowFrame, WindowFrameBound, WindowFrameUnits,
+    WindowFunctionDefinition, WindowUDF, ident, lit,
 };
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
@@ -19,6 +20,7 @@ use sheaf_formats::types;
 use crate::rejection::reject;
 use crate::traversal::TreeTraversal;
 pub(super) use crate::workarounds::decorrelation::{columns, project};
+use crate::workarounds::window_ignore_nulls::with_null_treatment;
 
 /// Returns a call of one of the session's scalar functions.
 pub(super) fn call(name: &str, args: Vec<Expr>, context: &dyn RelationPlannerContext) -> Result<Expr> {
@@ -42,6 +44,16 @@ pub(super) struct RunningWindow {
 }
 
 impl RunningWindow {
+    /// Returns a call for a plan that has already passed the determinism rules and type coercion.
+    pub(super) fn call_analyzed(&self, function: &Arc<WindowUDF>, args: Vec<Expr>) -> Expr {
+        let mut call = WindowFunction::new(with_null_treatment(function, /* ignore_nulls */ false), args);
+        call.params.partition_by.clone_from(&self.partition_by);
+        call.params.order_by.clone_from(&self.order_by);
+        let start = WindowFrameBound::Preceding(ScalarValue::UInt64(None));
+        call.params.window_frame = WindowFrame::new_bounds(WindowFrameUnits::Rows, start, WindowFrameBound::CurrentRow);
+        Expr::WindowFunction(Box::new(call))
+    }
+
     /// Appends the value of `function` to `input`, as the column `name`.
     pub(super) fn append(self, input: LogicalPlan, mut function: WindowFunction, name: &str) -> Result<LogicalPlan> {
         function.params.partition_by = self.partition_by;

@@ -4,8 +4,11 @@
 //! spilled and made reproducible like any other query.
 
 pub(crate) mod asof;
+mod asof_timeline;
 mod builder;
+mod distinct_on;
 pub(crate) mod join_groups;
+pub(crate) mod lowering;
 pub(crate) mod multiset;
 mod pivot;
 pub(crate) mod sample;

@@ -45,7 +45,14 @@ pub fn with_null_treatment(function: &Arc<WindowUDF>, ignore_nulls: bool) -> Arc
 pub fn from_name_and_flags(name: &str, flags: WindowFlags) -> Option<Arc<WindowUDF>> {
     all_default_window_functions()
         .into_iter()
-        .chain([sheaf_spark::operators::range_value(), crate::forecast::forecast_examples()].map(Arc::new))
+        .chain(
+            [
+                sheaf_spark::operators::range_value(),
+                crate::forecast::forecast_examples(),
+                crate::functions::asof_value::asof_value(),
+            ]
+            .map(Arc::new),
+        )
         .find(|function| function.name() == name)
         .map(|function| with_flags(function, flags))
 }
