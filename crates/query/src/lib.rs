@@ -40,6 +40,7 @@
 //! they lose shuffle data.
 
 mod adhoc;
+mod batch_size;
 mod bucket;
 mod bucket_output;
 mod bucket_spill;

@@ -15,6 +15,7 @@ use sheaf_sql::blocking::run_blocking;
 use sheaf_storage::error::DataError;
 use tokio::sync::broadcast;
 
+use crate::batch_size::fit_batches;
 use crate::config::{TASK_PARTITIONS_KEY, query_settings, without_compression};
 use crate::progress::QueryProgressTracker;
 use crate::scheduler::{QueryAttempt, QueryScheduler};
@@ -54,6 +55,7 @@ impl QueryScheduler {
         plan: Arc<dyn ExecutionPlan>,
         tracker: &QueryProgressTracker,
     ) -> Result<RunningQuery, DataError> {
+        let plan = run_blocking(|| fit_batches(&context, plan)).map_err(|e| parse_task_error(&e.to_string()))?;
         let lost_workers = self.subscribe_losses();
         let submission =
             Submission { scheduler: self.clone(), name: name.to_owned(), context, plan, tracker: tracker.clone(), losses: 0 };

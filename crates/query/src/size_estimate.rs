@@ -102,7 +102,7 @@ fn guess_rows(node: &dyn ExecutionPlan, input_rows: &[usize]) -> usize {
 
 /// Returns the size of a scan's files if it reads variable-width columns, such as strings or lists, whose size cannot
 /// be derived from the row count. Returns 0 otherwise.
-fn variable_width_file_bytes(scan: &dyn ExecutionPlan) -> usize {
+pub(crate) fn variable_width_file_bytes(scan: &dyn ExecutionPlan) -> usize {
     let files = scan.downcast_ref::<DataSourceExec>().and_then(|scan| scan.data_source().downcast_ref::<FileScanConfig>());
     let has_variable_width = scan.schema().fields().iter().any(|field| {
         let data_type = field.data_type();

@@ -1,6 +1,7 @@
 //! Physical optimizer rules and custom operators, shared by single-process and distributed execution.
 
 mod asof;
+mod cross_join_batches;
 mod list_window;
 mod operator_substitution;
 mod runtime_filter;

@@ -7,11 +7,9 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::physical_plan::ExecutionPlan;
-#[expect(deprecated, reason = "a cross join does not yet fill its batches itself, as the other operators do")]
-use datafusion::physical_plan::coalesce_batches::CoalesceBatchesExec;
-use datafusion::physical_plan::joins::CrossJoinExec;
 
 use super::asof::substitute_asof_window;
+use super::cross_join_batches::coalesce_cross_join;
 use super::list_window::substitute_list_window;
 use super::runtime_filter::add_runtime_filters;
 use super::scan_order::skip_sort;
@@ -24,9 +22,6 @@ use crate::row_group_pruning::enable_pruning;
 use crate::scan::csv_source::substitute_csv_scan;
 use crate::scan::row_source::file_scan_config;
 use crate::traversal::TreeTraversal;
-
-/// The minimum number of rows per batch after a cross join.
-const BATCH_ROWS: usize = 8192;
 
 /// Returns `plan` with faster operators substituted where possible.
 pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -53,15 +48,6 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;
     Ok(substituted.data)
-}
-
-/// Coalesces the output of a cross join.
-///
-/// A cross join emits one batch per row of one side and batch of the other. From 10,000 tiny batches, a sort would
-/// create 10,000 runs to merge.
-fn coalesce_cross_join(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
-    #[expect(deprecated, reason = "see above")]
-    node.is::<CrossJoinExec>().then(|| Arc::new(CoalesceBatchesExec::new(Arc::clone(node), BATCH_ROWS)) as _)
 }
 
 #[cfg(test)]

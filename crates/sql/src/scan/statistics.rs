@@ -4,10 +4,13 @@
 //! Only the row count is exact. A query result is never computed from a footer's min and max values, which ignore NaN
 //! and may be truncated.
 
+use std::collections::HashMap;
+
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, DataFusionError, Statistics};
 use datafusion::datasource::physical_plan::parquet::metadata::DFParquetMetadata;
+use parquet::basic::Type as PhysicalType;
 use sheaf_formats::parquet_file::{FooterSummary, ParquetFile};
 use sheaf_formats::table::{TableFileStats, row_position};
 use sheaf_formats::types;
@@ -42,12 +45,15 @@ pub(super) fn scan_properties(
         num_rows: usize::try_from(rows).map_or(Precision::Absent, Precision::Exact),
         ..Statistics::new_unknown(&schema)
     };
-    let (statistics, splittable) = match file_stats {
+    let (mut statistics, splittable) = match file_stats {
         TableFileStats::Parquet(footers) if partition_columns == 0 => (merge_footer_statistics(footers, &schema)?, true),
         TableFileStats::Parquet(footers) => (from_row_count(footers.rows()), true),
         TableFileStats::Rows { rows } => (from_row_count(*rows), true),
         TableFileStats::Text { rows, splittable, .. } => (from_row_count(*rows), *splittable),
     };
+    if let TableFileStats::Parquet(footers) = file_stats {
+        estimate_decoded_sizes(&mut statistics, footers, &schema);
+    }
 
     let is_prunable = |(index, column): (usize, &ColumnSpec)| {
         let data_type = schema.field(index).data_type();
@@ -72,6 +78,28 @@ fn merge_footer_statistics(footers: &FooterSummary, schema: &SchemaRef) -> Resul
         extrapolate(&mut statistics, footers, sampled_rows);
     }
     Ok(statistics)
+}
+
+/// Estimates the sizes of strings and nested columns. DataFusion has none for the latter, and counts a string of a dictionary
+/// only once.
+fn estimate_decoded_sizes(statistics: &mut Statistics, footers: &FooterSummary, schema: &SchemaRef) {
+    let mut sampled_bytes: HashMap<&str, f64> = HashMap::new();
+    let mut sampled_rows = 0.0_f64;
+    for group in footers.iter().flat_map(|file| file.metadata().row_groups()) {
+        sampled_rows += group.num_rows() as f64;
+        for chunk in group.columns() {
+            let Some(name) = chunk.column_path().parts().first() else { continue };
+            let value_bytes = if matches!(chunk.column_type(), PhysicalType::INT64 | PhysicalType::DOUBLE) { 8.0 } else { 4.0 };
+            let bytes = chunk.num_values() as f64 * value_bytes + chunk.unencoded_byte_array_data_bytes().unwrap_or(0) as f64;
+            *sampled_bytes.entry(name).or_default() += bytes.max(chunk.uncompressed_size() as f64);
+        }
+    }
+    for (column, field) in statistics.column_statistics.iter_mut().zip(schema.fields()) {
+        let is_variable = field.data_type().is_nested() || matches!(field.data_type(), DataType::Utf8 | DataType::Binary);
+        if let Some(bytes) = sampled_bytes.get(field.name().as_str()).filter(|_| is_variable) {
+            column.byte_size = Precision::Inexact((bytes / sampled_rows.max(1.0) * footers.rows() as f64) as usize);
+        }
+    }
 }
 
 /// Scales the statistics of the sampled footers up to the whole table. The bounds remain those of the sample.
