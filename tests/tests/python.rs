@@ -402,6 +402,11 @@ fn transform_jobs_match_scikit_learn() {
 }
 
 #[test]
+fn top_rows_sorts_and_asof_joins_match_duckdb() {
+    passes("test_top_rows");
+}
+
+#[test]
 fn sql_operators_match_duckdb() {
     passes("test_sql_operators");
 }
