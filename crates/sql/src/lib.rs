@@ -5,6 +5,7 @@
 pub mod blocking;
 pub mod bundle_schema;
 mod column_references;
+mod column_words;
 pub mod conditional_calls;
 pub mod deadline;
 pub mod execution_context;
@@ -12,6 +13,7 @@ mod forecast;
 mod forward_scan;
 pub mod functions;
 mod global_windows;
+mod group_log;
 pub mod inlining_barrier;
 mod json_fields;
 mod lambda_syntax;

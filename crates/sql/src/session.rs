@@ -67,7 +67,8 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     let custom_aggregates = custom_aggregates
         .into_iter()
         .chain([functions::sorted_distinct_agg::sorted_array_agg(), functions::sorted_distinct_agg::sorted_string_agg()]);
-    let custom_aggregates = custom_aggregates.chain([crate::workarounds::percentile_cont::percentile_cont()]);
+    let custom_aggregates = custom_aggregates
+        .chain([crate::workarounds::percentile_cont::percentile_cont(), functions::aggregates::fused::fused_sums()]);
     for function in functions::aggregates().into_iter().chain(custom_aggregates).chain(functions::hypothesis_tests::all()) {
         context.register_udaf(Arc::unwrap_or_clone(function));
     }

@@ -33,6 +33,7 @@ const HIDDEN: &[&str] = &[
     "file_row_index",
     "forecast_examples",
     "from_text",
+    "fused_sums",
     "history_day",
     "history_key",
     "history_midnight",

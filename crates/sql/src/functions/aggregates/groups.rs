@@ -10,7 +10,7 @@ use datafusion::common::Result;
 use datafusion::common::cast::as_large_binary_array;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 
-use super::corrupt_state_error;
+use super::grouped_sums::GroupedSums;
 use super::input::AggregateInput;
 use super::statistic::{AccumulatorFactory, AccumulatorSums, FinalizeFn};
 
@@ -21,30 +21,19 @@ impl AccumulatorFactory for GroupsAccumulatorFactory {
     type Output = Box<dyn GroupsAccumulator>;
 
     fn unary<S: AccumulatorSums<1>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
-        Box::new(ExactGroupsAccumulator { sums: Vec::new(), heap_bytes: 0, evaluate })
+        Box::new(ExactGroupsAccumulator { sums: GroupedSums::<S, 1>::default(), evaluate })
     }
 
     fn binary<S: AccumulatorSums<2>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
-        Box::new(ExactGroupsAccumulator { sums: Vec::new(), heap_bytes: 0, evaluate })
+        Box::new(ExactGroupsAccumulator { sums: GroupedSums::<S, 2>::default(), evaluate })
     }
 }
 
 /// Accumulates exact sums per group over rows of `C` columns.
 struct ExactGroupsAccumulator<S, const C: usize> {
-    sums: Vec<S>,
-    /// The total heap memory used by `sums`, in bytes.
-    heap_bytes: usize,
+    sums: GroupedSums<S, C>,
     /// Computes the statistic from the sums of one group.
     evaluate: FinalizeFn<S>,
-}
-
-impl<S: AccumulatorSums<C>, const C: usize> ExactGroupsAccumulator<S, C> {
-    /// Removes and returns the sums of the groups that are emitted.
-    fn take_groups(&mut self, emit: EmitTo) -> Vec<S> {
-        let emitted = emit.take_needed(&mut self.sums);
-        self.heap_bytes -= emitted.iter().map(S::heap_bytes).sum::<usize>();
-        emitted
-    }
 }
 
 impl<S: AccumulatorSums<C>, const C: usize> GroupsAccumulator for ExactGroupsAccumulator<S, C> {
@@ -55,60 +44,42 @@ impl<S: AccumulatorSums<C>, const C: usize> GroupsAccumulator for ExactGroupsAcc
         filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        self.sums.resize_with(total_num_groups, S::default);
-        let (sums, mut added_heap_bytes) = (self.sums.as_mut_slice(), 0);
-        // `add` returns the number of bytes by which the heap memory of the sums grew.
-        AggregateInput::<C>::new(values, filter)?.for_each(|i, row| added_heap_bytes += sums[group_indices[i]].add(row));
-        self.heap_bytes += added_heap_bytes;
+        let rows = AggregateInput::<C>::new(values, filter)?;
+        self.sums.add_rows(rows.columns().each_ref().map(|column| &**column), &rows.groups(group_indices), total_num_groups);
         Ok(())
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
-        self.sums.resize_with(total_num_groups, S::default);
-        for (state, group) in as_large_binary_array(&values[0])?.iter().zip(group_indices) {
-            if let Some(state) = state {
-                self.heap_bytes += self.sums[*group].merge_bytes(state).map_err(corrupt_state_error)?;
-            }
-        }
-        Ok(())
+        let states = as_large_binary_array(&values[0])?.iter().zip(group_indices);
+        self.sums.merge(states.filter_map(|(state, group)| Some((state?, *group))), total_num_groups)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let results: Float64Array = self.take_groups(emit_to).iter().map(self.evaluate).collect();
+        let sums = self.sums.emit(emit_to);
+        let results: Float64Array = (0..sums.group_count).map(|group| (self.evaluate)(&sums.total(group))).collect();
         Ok(Arc::new(results))
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        let sums = self.take_groups(emit_to);
-        Ok(vec![serialize_states(sums.len(), sums.into_iter())])
+        let sums = self.sums.emit(emit_to);
+        let mut states = LargeBinaryBuilder::new();
+        let mut bytes = Vec::new();
+        for group in 0..sums.group_count {
+            bytes.clear();
+            sums.write_state(group, &mut bytes);
+            states.append_value(&bytes);
+        }
+        Ok(vec![Arc::new(states.finish())])
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let rows = AggregateInput::<C>::new(values, filter)?;
-        let sums = (0..rows.len()).map(|i| {
-            let mut sums = S::default();
-            if rows.is_selected(i) {
-                sums.add(rows.row(i));
-            }
-            sums
-        });
-        Ok(vec![serialize_states(rows.len(), sums)])
+        let groups: Vec<usize> = (0..values[0].len()).collect();
+        let mut rows = Self { sums: GroupedSums::default(), evaluate: self.evaluate };
+        rows.update_batch(values, &groups, filter, groups.len())?;
+        rows.state(EmitTo::All)
     }
 
     fn size(&self) -> usize {
-        self.sums.capacity() * size_of::<S>() + self.heap_bytes
+        self.sums.memory_bytes()
     }
-}
-
-/// Serializes `sums` into a partial state column.
-fn serialize_states<S: AccumulatorSums<C>, const C: usize>(length: usize, sums: impl Iterator<Item = S>) -> ArrayRef {
-    // The 16 bytes per state are only a capacity hint.
-    let mut states = LargeBinaryBuilder::with_capacity(length, length * 16);
-    let mut bytes = Vec::new();
-    for sums in sums {
-        bytes.clear();
-        sums.write(&mut bytes);
-        states.append_value(&bytes);
-    }
-    Arc::new(states.finish())
 }

@@ -8,6 +8,8 @@ use arrow::buffer::NullBuffer;
 use datafusion::common::cast::as_float64_array;
 use datafusion::common::{Result, internal_err};
 
+use crate::group_log::select_groups;
+
 /// A batch of `C` float columns with a mask of the rows to aggregate.
 pub(super) struct AggregateInput<'a, const C: usize> {
     columns: [&'a [f64]; C],
@@ -54,9 +56,9 @@ impl<'a, const C: usize> AggregateInput<'a, C> {
         }
     }
 
-    /// Returns whether row `i` is selected.
-    pub fn is_selected(&self, i: usize) -> bool {
-        self.selected.as_ref().is_none_or(|mask| mask.is_valid(i))
+    /// Returns the group indices of the selected rows.
+    pub fn groups<'g>(&self, groups: &'g [usize]) -> Cow<'g, [usize]> {
+        select_groups(groups, self.selected.as_ref().map(NullBuffer::inner))
     }
 
     /// Returns the columns, restricted to the selected rows.
@@ -69,7 +71,7 @@ impl<'a, const C: usize> AggregateInput<'a, C> {
 }
 
 /// Returns a mask of the rows where `filter` is true and not null.
-fn filter_mask(filter: &BooleanArray) -> NullBuffer {
+pub(crate) fn filter_mask(filter: &BooleanArray) -> NullBuffer {
     NullBuffer::new(match filter.nulls() {
         None => filter.values().clone(),
         Some(nulls) => filter.values() & nulls.inner(),

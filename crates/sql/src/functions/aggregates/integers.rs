@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray};
-use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, ScalarValue, exec_err};
+use arrow::array::{ArrayRef, AsArray, BooleanArray};
+use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Int64Type};
+use datafusion::common::{DataFusionError, Result, ScalarValue, exec_datafusion_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumulator};
 use sheaf_formats::batches::cast_strict;
@@ -69,17 +69,21 @@ struct CheckedIntegerSum<S> {
 
 impl<S> CheckedIntegerSum<S> {
     fn cast_to_result_type(&self, sums: &ArrayRef) -> Result<ArrayRef> {
-        match cast_strict(sums, &self.result_type) {
-            Ok(sums) => Ok(sums),
-            Err(_) => {
-                exec_err!("overflow: the sum is out of range for type {}; use sum(CAST(… AS DECIMAL(38, 0)))", self.result_type)
-            }
-        }
+        cast_strict(sums, &self.result_type).map_err(|_| overflow_error(&self.result_type))
     }
 }
 
+pub(super) fn overflow_error(result_type: &DataType) -> DataFusionError {
+    exec_datafusion_err!("overflow: the sum is out of range for type {result_type}; use sum(CAST(… AS DECIMAL(38, 0)))")
+}
+
 fn cast_to_decimals(values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
-    values.iter().map(|values| cast_strict(values, &INPUT_TYPE)).collect()
+    // Arrow's cast would scale and check every value.
+    let widen = |values: &ArrayRef| match values.as_primitive_opt::<Int64Type>() {
+        Some(integers) => Ok(Arc::new(integers.unary::<_, Decimal128Type>(i128::from).with_data_type(INPUT_TYPE)) as ArrayRef),
+        None => cast_strict(values, &INPUT_TYPE),
+    };
+    values.iter().map(widen).collect()
 }
 
 impl Accumulator for CheckedIntegerSum<Box<dyn Accumulator>> {

@@ -7,10 +7,12 @@
 //! Integer sums use DataFusion's decimal accumulator to detect overflow ([`all_integers`]). Decimals, durations, intervals
 //! and `regr_count` use DataFusion's implementations, which are exact in any order.
 //!
-//! The partial state of a float aggregate is one `LargeBinary` column in a canonical, machine-independent encoding.
+//! The partial state of a float aggregate is one `LargeBinary` column in a machine-independent encoding.
 
 mod accumulator;
 mod distinct;
+pub(crate) mod fused;
+mod grouped_sums;
 mod groups;
 mod input;
 mod integers;
@@ -37,6 +39,7 @@ use sheaf_numeric::reproducible::CorruptStateError;
 use accumulator::ExactAccumulatorFactory;
 use distinct::DistinctAccumulatorFactory;
 use groups::GroupsAccumulatorFactory;
+pub(crate) use input::filter_mask;
 use integers::all_integers;
 use sliding_distinct::SlidingDistinct;
 use statistic::AggregateStatistic;

@@ -383,8 +383,11 @@ fn emitting_groups_releases_their_memory() {
     let filter = BooleanArray::from(vec![Some(true), Some(false), None, Some(true), Some(true), Some(true)]);
     let values = column(vec![Some(0.1), Some(5.0), Some(5.0), None, Some(0.2), Some(1e-300)]);
     groups.update_batch(&values, &[0, 0, 0, 1, 2, 3], Some(&filter), 4).unwrap();
+    // Emitting a prefix moves the logged rows into the sums.
+    groups.evaluate(EmitTo::First(0)).unwrap();
     let narrow = groups.size();
     groups.update_batch(&column(vec![Some(1e300), Some(f64::INFINITY)]), &[3, 2], None, 4).unwrap();
+    groups.evaluate(EmitTo::First(0)).unwrap();
     assert!(groups.size() >= narrow + 2 * 34 * 8, "size() must include the heap memory of wide-range sums");
     let floats = |array: ArrayRef| array.as_primitive::<Float64Type>().iter().collect::<Vec<_>>();
     assert_eq!(floats(groups.evaluate(EmitTo::First(2)).unwrap()), [Some(0.1), None]);

@@ -118,6 +118,8 @@ impl QueryPlanner for BundlePlanner {
         let input = isolated.as_ref().unwrap_or(input);
         let guarded = crate::short_circuit::guard_plan(input)?;
         let input = guarded.as_ref().unwrap_or(input);
+        let fused = crate::functions::aggregates::fused::fuse_aggregates(input)?;
+        let input = fused.as_ref().unwrap_or(input);
         let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(NodePlanner)]);
         let physical_plan = deadline::with_deadline(planner.create_physical_plan(input, session)).await?;
         match expansion {

@@ -164,7 +164,7 @@ mod tests {
         let session = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
         for (name, function) in session.state().aggregate_functions() {
             let is_rejected = classify_aggregate(function.name()).is_err();
-            assert_eq!(is_rejected, function.name() == "approx_percentile_cont_with_weight", "{name}");
+            assert_eq!(is_rejected, matches!(function.name(), "approx_percentile_cont_with_weight" | "fused_sums"), "{name}");
         }
     }
 }

@@ -1,0 +1,97 @@
+//! An append-only log of the values of many groups, which a counting sort brings together.
+//!
+//! Unlike a vector or a set per group, it makes no small allocations, and appending causes no cache misses.
+
+use std::borrow::Cow;
+
+use arrow::buffer::BooleanBuffer;
+
+/// Values in arrival order, each with the index of its group.
+pub(crate) struct GroupLog<T> {
+    groups: Vec<u32>,
+    values: Vec<T>,
+}
+
+impl<T> Default for GroupLog<T> {
+    fn default() -> Self {
+        Self { groups: Vec::new(), values: Vec::new() }
+    }
+}
+
+impl<T: Copy> GroupLog<T> {
+    pub(crate) fn value_count(&self) -> usize {
+        self.values.len()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.values.capacity() * (size_of::<u32>() + size_of::<T>())
+    }
+
+    /// Appends values. Both iterators must have the same length.
+    pub(crate) fn extend(&mut self, groups: impl Iterator<Item = usize>, values: impl Iterator<Item = T>) {
+        self.groups.extend(groups.map(|group| group as u32));
+        self.values.extend(values);
+    }
+
+    /// Removes the values, and returns them ordered by group. The log keeps its capacity.
+    pub(crate) fn drain_by_group(&mut self, group_count: usize) -> GroupedValues<T> {
+        let mut offsets = vec![0_u32; group_count + 1];
+        let cursors = &mut offsets[1..];
+        self.groups.iter().for_each(|group| cursors[*group as usize] += 1);
+        let mut start = 0;
+        for cursor in cursors.iter_mut() {
+            start += std::mem::replace(cursor, start);
+        }
+
+        // Each cursor moves from the start of its group to the end.
+        let mut values = self.values.first().map_or_else(Vec::new, |filler| vec![*filler; self.values.len()]);
+        for (group, value) in self.groups.drain(..).zip(self.values.drain(..)) {
+            let cursor = &mut cursors[group as usize];
+            values[*cursor as usize] = value;
+            *cursor += 1;
+        }
+        GroupedValues { offsets, values }
+    }
+}
+
+/// The values of all groups, in the layout of an Arrow list array.
+pub(crate) struct GroupedValues<T> {
+    pub(crate) offsets: Vec<u32>,
+    pub(crate) values: Vec<T>,
+}
+
+impl<T> GroupedValues<T> {
+    pub(crate) fn get(&self, group: usize) -> &[T] {
+        &self.values[self.offsets[group] as usize..self.offsets[group + 1] as usize]
+    }
+
+    pub(crate) fn lengths(&self) -> impl Iterator<Item = usize> {
+        self.offsets.windows(2).map(|ends| (ends[1] - ends[0]) as usize)
+    }
+}
+
+impl GroupedValues<u64> {
+    /// Keeps one copy of each value in each group.
+    pub(crate) fn deduplicate(&mut self) {
+        let mut start = 0;
+        let mut kept = 0;
+        for offset in &mut self.offsets[1..] {
+            let end = *offset as usize;
+            self.values[start..end].sort_unstable();
+            let mut previous = None;
+            for position in start..end {
+                let value = self.values[position];
+                self.values[kept] = value;
+                kept += usize::from(previous.replace(value) != Some(value));
+            }
+            *offset = kept as u32;
+            start = end;
+        }
+        self.values.truncate(kept);
+    }
+}
+
+/// Returns the group indices of the selected rows.
+pub(crate) fn select_groups<'a>(groups: &'a [usize], selected: Option<&BooleanBuffer>) -> Cow<'a, [usize]> {
+    selected.map_or(Cow::Borrowed(groups), |mask| mask.set_indices().map(|row| groups[row]).collect())
+}
