@@ -121,9 +121,9 @@ class OversizedBuckets(LoggedCase):
 
 class FewerTasks(LoggedCase):
     def test_an_operator_that_cannot_spill_gets_all_query_memory(self):
-        # An aggregate without groups cannot spill. These 40 MB, held twice, exceed one task's share of 51 MiB.
+        # One list cannot spill. These 40 MB and the space for the result exceed one task's share of 51 MiB.
         self.table("texts", text=[f"{n:04}" * 2500 for n in range(4000)])
-        sql = "SELECT count(DISTINCT text) AS texts, count(*) AS n, min(text) > '' AS filled FROM texts"
+        sql = "SELECT cardinality(collect_set(text)) AS texts, count(*) AS n, min(text) > '' AS filled FROM texts"
         shape = ["--workers", "1", "--threads", "64", "--memory", "1GiB"]
         output, log = self.logged("sql", "--table", "texts=texts.parquet", "-o", "json", *shape, sql)
         self.assertEqual(json.loads(output), {"texts": 4000, "n": 4000, "filled": True})

@@ -332,6 +332,11 @@ fn windows_match_duckdb_and_spill() {
 }
 
 #[test]
+fn aggregation_spills_and_keeps_its_values() {
+    passes("test_aggregation");
+}
+
+#[test]
 fn join_strategy_is_chosen_per_join() {
     passes("test_join_strategy");
 }

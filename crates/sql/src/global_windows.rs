@@ -63,7 +63,7 @@ fn count_global_windows(plan: &LogicalPlan) -> Result<usize> {
     Ok(count)
 }
 
-fn must_run_once(node: &LogicalPlan) -> Result<bool> {
+pub(crate) fn must_run_once(node: &LogicalPlan) -> Result<bool> {
     let mut is_volatile = false;
     node.apply_expressions_dyn(|expr| {
         is_volatile |= expr.is_volatile();

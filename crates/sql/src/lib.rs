@@ -12,6 +12,7 @@ pub mod execution_context;
 mod forecast;
 mod forward_scan;
 pub mod functions;
+mod global_distinct;
 mod global_windows;
 mod group_log;
 pub mod inlining_barrier;

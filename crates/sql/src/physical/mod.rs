@@ -1,5 +1,6 @@
 //! Physical optimizer rules and custom operators, shared by single-process and distributed execution.
 
+mod aggregate;
 mod asof;
 mod cross_join_batches;
 mod list_window;

@@ -8,6 +8,7 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::physical_plan::ExecutionPlan;
 
+use super::aggregate::substitute_aggregate;
 use super::asof::substitute_asof_window;
 use super::cross_join_batches::coalesce_cross_join;
 use super::list_window::substitute_list_window;
@@ -36,7 +37,11 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
             };
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;
-    // This is a second pass, because the first matches filters to windows through the original `ProjectionExec` nodes.
+    // An aggregation changes the filters and the scan below it before they are replaced, and may add a sort.
+    let substituted = substituted
+        .data
+        .transform_up(|node| Ok(substitute_aggregate(&node)?.map_or_else(|| Transformed::no(node), Transformed::yes)))?;
+    // This is a separate pass, because the first matches filters to windows through the original `ProjectionExec` nodes.
     let substituted = substituted.data.transform_up(|node| {
         let substituted = substitute_string_view_filter(&node)?
             .or(substitute_sort(&node)?)

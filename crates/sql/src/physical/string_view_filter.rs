@@ -61,7 +61,7 @@ pub(super) fn plain_scan(node: &dyn ExecutionPlan) -> Option<(&FileScanConfig, &
 }
 
 /// Returns the same scan with the columns in `names` read as string views.
-fn scan_with_string_views(
+pub(super) fn scan_with_string_views(
     config: &FileScanConfig,
     source: &ParquetSource,
     names: &BTreeSet<String>,

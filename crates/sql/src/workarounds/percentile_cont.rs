@@ -10,6 +10,7 @@ use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::common::{HashMap, Result, ScalarValue, plan_err};
 use datafusion::functions_aggregate::percentile_cont::percentile_cont_udaf;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Documentation, EmitTo, GroupsAccumulator, Signature,
 };
@@ -63,6 +64,15 @@ impl AggregateUDFImpl for PercentileCont {
             call: PercentileCall::from_args(&args)?,
             inner: self.builtin.create_groups_accumulator(args)?,
         }))
+    }
+
+    /// The input need not be sorted, but `Insensitive` would drop the direction of WITHIN GROUP from serialized plans.
+    fn order_sensitivity(&self) -> AggregateOrderSensitivity {
+        AggregateOrderSensitivity::Beneficial
+    }
+
+    fn with_beneficial_ordering(self: Arc<Self>, _: bool) -> Result<Option<Arc<dyn AggregateUDFImpl>>> {
+        Ok(Some(self))
     }
 
     fn supports_within_group_clause(&self) -> bool {
@@ -138,12 +148,25 @@ fn non_null_f64s(values: &ArrayRef) -> Result<Vec<f64>> {
 
 /// Collects the values of one group or window frame.
 #[derive(Debug)]
-struct PercentileAccumulator {
+pub(crate) struct PercentileAccumulator {
     call: PercentileCall,
     values: Vec<f64>,
 }
 
 impl PercentileAccumulator {
+    /// Returns the percentile of `count` values in ascending order, without collecting them.
+    pub(crate) fn evaluate_sorted(&self, values: impl Iterator<Item = f64>, count: usize) -> Result<ArrayRef> {
+        let last = count.saturating_sub(1);
+        let rank = self.call.rank(last + 1);
+        let start = if self.call.descending { last - rank.ceil() as usize } else { rank as usize };
+        let mut neighbors: Vec<f64> = values.skip(start).take(1 + usize::from(rank.fract() > 0.0)).collect();
+        if self.call.descending {
+            neighbors.reverse();
+        }
+        let result = neighbors.first().zip(neighbors.last()).map(|(a, b)| PercentileCall::interpolate_pair(*a, *b, rank));
+        self.call.cast_result(Float64Array::from(vec![result]))
+    }
+
     fn distinct_values(&self) -> Vec<f64> {
         let mut values = self.values.clone();
         values.sort_unstable_by(f64::total_cmp);

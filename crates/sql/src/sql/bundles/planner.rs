@@ -114,6 +114,8 @@ impl QueryPlanner for BundlePlanner {
         let input = expansion.map_or(plan, |expansion| &expansion.input);
         let joined = deadline::with_deadline(async { crate::global_windows::join_global_aggregates(input, session) }).await?;
         let input = joined.as_ref().unwrap_or(input);
+        let split = deadline::with_deadline(async { crate::global_distinct::split_distinct_aggregates(input, session) }).await?;
+        let input = split.as_ref().unwrap_or(input);
         let isolated = isolate_steps(input)?;
         let input = isolated.as_ref().unwrap_or(input);
         let guarded = crate::short_circuit::guard_plan(input)?;

@@ -1,0 +1,120 @@
+"""Hash aggregation: values against DuckDB, equal bits with and without spilling, and the size of partial states."""
+
+import math
+
+import numpy as np
+import pyarrow as pa
+from query_case import ONE_WORKER, THREE_WORKERS, QueryCase, list_operators, total
+
+SMALL_MEMORY = "--workers 1 --threads 2 --memory 64MiB"
+SUMS = "count(*), sum(n), sum(x), avg(x), stddev(x), var_pop(x), avg(n), sum(x) FILTER (WHERE n > 0), covar_pop(x, n)"
+COLLECTED = """count(DISTINCT word), count(DISTINCT odd), count(DISTINCT [n % 3]), sum(DISTINCT n), bit_xor(DISTINCT n),
+    count(DISTINCT n) FILTER (WHERE x > 0), min(word), sum(n) FILTER (WHERE n > 1000), count(*), avg(DISTINCT x),
+    median(x), median(DISTINCT n), percentile_cont(0.3) WITHIN GROUP (ORDER BY x DESC), avg(x)"""
+
+
+def draw_columns(rows):
+    rng = np.random.default_rng(7)
+
+    def with_nulls(values):
+        return pa.array(values, mask=rng.random(rows) < 0.1)
+
+    return {
+        "id": np.arange(rows),
+        "even": with_nulls(rng.integers(-2, rows // 3, rows).astype(np.int32)),
+        "hot": np.where(rng.random(rows) < 0.9, 0, rng.integers(50, size=rows)),
+        "word": with_nulls(
+            rng.choice(["", "a", "abcde", "abcdf", "a long word of one kind", "a long word of its kind"], rows)
+        ),
+        "odd": with_nulls(rng.choice([0.0, -0.0, np.nan, np.inf, 1.5], rows)),
+        "n": with_nulls(rng.integers(-500, 500, rows)),
+        "x": with_nulls(rng.normal(size=rows)),
+        "y": rng.normal(size=rows) * 10.0 ** rng.integers(-30, 30, rows),
+    }
+
+
+def select(calls, table, keys):
+    return f"SELECT {keys}, {calls} FROM {table} GROUP BY {keys}" if keys else f"SELECT {calls} FROM {table}"
+
+
+class AggregationTest(QueryCase):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.create_table("small", draw_columns(3000), row_group_size=500)
+        cls.create_table("large", draw_columns(400_000))
+
+    def assert_spilling_changes_nothing(self, calls, keys, rows=400_000):
+        sql = select(calls, f"large WHERE id < {rows}", keys) + (f" ORDER BY {keys}" if keys else "")
+        stages = self.analyze(sql, SMALL_MEMORY)
+        self.assertGreater(total(stages, "spilled_bytes"), 0, sql)
+        self.assertLessEqual(max(stage["peak_memory_bytes"] for stage in stages), 32 << 20, sql)
+        self.assertTrue(self.query(sql, SMALL_MEMORY).equals(self.query(sql, THREE_WORKERS)), sql)
+
+    def test_values_match_duckdb(self):
+        for keys, options in [
+            ("even", THREE_WORKERS),
+            ("hot, even", ONE_WORKER),
+            ("word, hot", ONE_WORKER),
+            ("", ONE_WORKER),
+        ]:
+            for calls in (SUMS, COLLECTED):
+                self.assert_matches_duckdb(select(calls, "small", keys), options)
+
+    def test_grouping_sets_sorted_input_and_no_rows_match_duckdb(self):
+        for rows in ("small", "small WHERE id % 2 = 2"):
+            self.assert_matches_duckdb(f"SELECT word, grouping(word), {COLLECTED} FROM {rows} GROUP BY ROLLUP (word)")
+        self.assert_matches_duckdb(select(COLLECTED, "small WHERE id % 2 = 2", ""))
+        for calls in (SUMS, COLLECTED):
+            ordered = select(calls, "(SELECT * FROM small ORDER BY hot DESC, id LIMIT 2000) s", "hot")
+            self.assert_matches_duckdb(
+                f"{ordered} ORDER BY hot DESC", f"{ONE_WORKER} --target-partitions 1", is_ordered=True
+            )
+
+    def test_fused_sums_are_correctly_rounded(self):
+        for key in ("even", "hot"):
+            groups = self.query_duckdb(f"SELECT list(y) FROM small GROUP BY {key} ORDER BY {key}")[0].to_pylist()
+            found = self.query(f"SELECT sum(y), stddev(y) FROM small GROUP BY {key} ORDER BY {key}")
+            self.assertEqual(found[0].to_pylist(), [math.fsum(values) for values in groups])
+
+    def test_partial_sums_are_about_as_large_as_their_rows(self):
+        calls = "count(*) c, sum(hot) h, sum(y) s, avg(y) m, stddev_pop(y) d"
+        groups = select(calls, "large WHERE id % 10 = 0", "id")
+        stages = self.analyze(f"SELECT max(c + h + s + m + d) FROM ({groups}) g", THREE_WORKERS)
+        self.assertGreater(total(stages, "shuffled_bytes"), 0)
+        self.assertLessEqual(total(stages, "shuffled_bytes"), 1.2 * 24 * 40_000)
+
+    def test_distinct_strings_take_little_memory_per_group(self):
+        calls = "count(DISTINCT word), avg(x), percentile_cont(0.9) WITHIN GROUP (ORDER BY x)"
+        stages = self.analyze(select(calls, "small", "id"))
+        self.assertLess(max(stage["peak_memory_bytes"] for stage in stages), 3000 * 500)
+        self.assertFalse({"AggregateExec", "SortExec"} & set(list_operators(stages)))
+
+    def test_string_keys_are_read_as_views(self):
+        sql = "SELECT word, sum(x * 2), max(x * 2) FROM large WHERE id < 10000 GROUP BY word"
+        self.assertIn("string_views=1", "".join(stage["plan"] for stage in self.analyze(sql)))
+        self.assert_matches_duckdb(sql)
+
+    def test_global_distinct_counts_are_partitioned_by_value(self):
+        sql = "SELECT count(DISTINCT word), avg(x), count(DISTINCT odd) FROM small"
+        plans = "".join(stage["plan"] for stage in self.analyze(sql, f"{ONE_WORKER} --target-partitions 13"))
+        self.assertEqual(plans.count("Partitioned, gby=["), 2, plans)
+        self.assert_matches_duckdb(sql, f"{ONE_WORKER} --target-partitions 13")
+
+    def test_large_group_spills(self):
+        calls = "count(DISTINCT repeat('/path', 800) || even), median(x), quantile_cont(x, 0.9), mode(n), kendall(x, n), avg(x)"
+        self.assert_spilling_changes_nothing(calls, "hot", rows=8000)
+
+    def test_spilling_changes_no_bits_in_full_tier(self):
+        self.assert_spilling_changes_nothing(f"{SUMS}, stddev(y)", "id")
+        self.assert_spilling_changes_nothing("median(x), count(DISTINCT word), sum(DISTINCT n), sum(y)", "even")
+        self.assert_spilling_changes_nothing(COLLECTED, "hot")
+        others = """percentile(x, [0.9, 0, 0.5], hot + 1), percentile_approx(n, 0.2), skewness(DISTINCT n), spearman(x, n),
+            median(CAST(x AS DECIMAL(9, 3))), anova(word, x), chi_squared(word, hot), ks(id % 2, x)"""
+        self.assert_spilling_changes_nothing(others, "", rows=150_000)
+
+    def test_list_that_cannot_fit_is_named_in_full_tier(self):
+        with self.assertRaisesRegex(AssertionError, "the result of .*collect_list.* does not fit"):
+            self.query(
+                "SELECT cardinality(collect_list(repeat('x', 1000) || id)) FROM large WHERE id < 50000", SMALL_MEMORY
+            )
