@@ -77,6 +77,11 @@ class AggregationTest(QueryCase):
             found = self.query(f"SELECT sum(y), stddev(y) FROM small GROUP BY {key} ORDER BY {key}")
             self.assertEqual(found[0].to_pylist(), [math.fsum(values) for values in groups])
 
+    def test_decimal_arguments_of_any_width_match_duckdb(self):
+        rows = "SELECT hot, n::DECIMAL(9, 2) a, even::DECIMAL(9, 1) b, id::DECIMAL(24, 16) wide FROM small"
+        calls = "sum(a * (1 - b)), sum(a * (1 - b) * (b + a)), max(wide - a), max(wide * b), min(b + wide)"
+        self.assert_matches_duckdb(select(calls, f"({rows}) r", "hot"))
+
     def test_partial_sums_are_about_as_large_as_their_rows(self):
         calls = "count(*) c, sum(hot) h, sum(y) s, avg(y) m, stddev_pop(y) d"
         groups = select(calls, "large WHERE id % 10 = 0", "id")
@@ -102,15 +107,16 @@ class AggregationTest(QueryCase):
         self.assert_matches_duckdb(sql, f"{ONE_WORKER} --target-partitions 13")
 
     def test_large_group_spills(self):
-        calls = "count(DISTINCT repeat('/path', 800) || even), median(x), quantile_cont(x, 0.9), mode(n), kendall(x, n), avg(x)"
+        calls = """count(DISTINCT repeat('/path', 800) || even), median(x), quantile_cont(x, 0.9), mode(n),
+            kendall(x, n), avg(x)"""
         self.assert_spilling_changes_nothing(calls, "hot", rows=8000)
 
     def test_spilling_changes_no_bits_in_full_tier(self):
         self.assert_spilling_changes_nothing(f"{SUMS}, stddev(y)", "id")
         self.assert_spilling_changes_nothing("median(x), count(DISTINCT word), sum(DISTINCT n), sum(y)", "even")
         self.assert_spilling_changes_nothing(COLLECTED, "hot")
-        others = """percentile(x, [0.9, 0, 0.5], hot + 1), percentile_approx(n, 0.2), skewness(DISTINCT n), spearman(x, n),
-            median(CAST(x AS DECIMAL(9, 3))), anova(word, x), chi_squared(word, hot), ks(id % 2, x)"""
+        others = """percentile(x, [0.9, 0, 0.5], hot + 1), percentile_approx(n, 0.2), skewness(DISTINCT n),
+            spearman(x, n), median(CAST(x AS DECIMAL(9, 3))), anova(word, x), chi_squared(word, hot), ks(id % 2, x)"""
         self.assert_spilling_changes_nothing(others, "", rows=150_000)
 
     def test_list_that_cannot_fit_is_named_in_full_tier(self):

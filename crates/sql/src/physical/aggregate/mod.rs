@@ -5,6 +5,7 @@
 
 mod aggregator;
 mod collector;
+mod decimal_arithmetic;
 mod group_keys;
 mod integer_keys;
 mod large_group;
@@ -30,6 +31,7 @@ use datafusion::physical_plan::aggregates::{
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::filter::batch_filter;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet, SpillMetrics, Time};
+use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, InputOrderMode, PlanProperties};
@@ -40,6 +42,7 @@ use crate::blocking::run_blocking;
 use crate::plan_rewriting::column_index;
 use crate::unary;
 use aggregator::Aggregator;
+use decimal_arithmetic::substitute_decimal_arithmetic;
 use spec::{AggregateSpec, CallInput, CallSpec, InputRows, StateGrowth};
 use splitting::slice_batch;
 use string_views::{read_as_views, uses_column};
@@ -74,6 +77,7 @@ pub(super) fn substitute_aggregate(node: &Arc<dyn ExecutionPlan>) -> Result<Opti
         properties: Arc::new(PlanProperties::clone(node.properties()).with_eq_properties(equivalences)),
         metrics: ExecutionPlanMetricsSet::new(),
     };
+    replacement.speed_up_decimals()?;
     for index in replacement.find_view_columns() {
         replacement.input = read_as_views(&replacement.input, index)?.unwrap_or(replacement.input);
     }
@@ -98,6 +102,21 @@ struct HashAggregateExec {
 impl HashAggregateExec {
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
         Ok(Self { input, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() })
+    }
+
+    fn speed_up_decimals(&mut self) -> Result<()> {
+        for argument in self.arguments.iter_mut().flatten() {
+            *argument = substitute_decimal_arithmetic(argument, &self.input.schema())?;
+        }
+        // The common subexpressions of the arguments are in a projection.
+        if let Some(projection) = self.input.downcast_ref::<ProjectionExec>() {
+            let mut outputs = projection.expr().to_vec();
+            for output in &mut outputs {
+                output.expr = substitute_decimal_arithmetic(&output.expr, &projection.input().schema())?;
+            }
+            self.input = Arc::new(ProjectionExec::try_new(outputs, Arc::clone(projection.input()))?);
+        }
+        Ok(())
     }
 
     /// Returns the string columns of the input that are only used as keys or as DISTINCT values.
