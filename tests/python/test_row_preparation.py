@@ -116,7 +116,7 @@ class RowPreparation(Case):
             self.check(JOIN, method, limit={"name": "large_table_rows", "value": rows, "at_least": LARGE_ROWS})
         self.assertIn(
             "\nRow preparation\n"
-            "  materialized: the joined tables are quick to shuffle\n"
+            "  materialized: the largest table has too few rows for lookups\n"
             "  large_table_rows: 65,536 (at least 65,537 to read in place)\n",
             self.sheaf("plan job.yaml").stdout.decode(),
         )

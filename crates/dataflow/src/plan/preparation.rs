@@ -194,8 +194,11 @@ fn find_source_table(
     tables.sort_by_key(|(_, table)| table.rows());
     let (name, largest) = tables.pop().ok_or("the query reads no files")?;
     if matches!(query.shape, QueryShape::General) {
-        let is_join = !tables.is_empty() && has_only_joins(&query.plan);
-        require(is_join, "the query does more than filter, project and look up rows in other tables")?;
+        require(
+            has_only_joins(&query.plan),
+            "the rows need more than filters, projections and lookups, such as windows or aggregates",
+        )?;
+        require(!tables.is_empty(), "a join is a lookup only if it reads a second table of files")?;
         let small_tables: Vec<&OpenTable> = tables.iter().map(|(_, table)| table).collect();
         check_lookup_sizes(largest, &small_tables, limits)?;
     }
@@ -220,7 +223,12 @@ fn check_csv_units(units: &[LoadUnit], columns: usize, limits: &mut LimitChecks)
 /// Checks that looking up the rows of `large` in the small tables is cheaper than a shuffle.
 fn check_lookup_sizes(large: &OpenTable, small_tables: &[&OpenTable], limits: &mut LimitChecks) -> InPlaceResult<()> {
     use LimitBound::{AtLeast, AtMost};
-    limits.check("large_table_rows", large.rows(), AtLeast(MIN_LARGE_TABLE_ROWS), "the joined tables are quick to shuffle")?;
+    limits.check(
+        "large_table_rows",
+        large.rows(),
+        AtLeast(MIN_LARGE_TABLE_ROWS),
+        "the largest table has too few rows for lookups",
+    )?;
 
     let rows = small_tables.iter().map(|table| table.rows()).fold(0, u64::saturating_add);
     let max_rows = (large.rows() - 1) / LOOKUP_ROW_RATIO;
