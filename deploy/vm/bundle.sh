@@ -24,5 +24,6 @@ done
 for unit in coordinator worker health-watch spot-watch; do
   cp "$here/../systemd/sheaf-$unit.service" "$folder"
 done
-tar -czf "$2" -C "$folder" .
+# An entry for the directory itself would pass its mode to the one in which the archive is unpacked.
+(cd "$folder" && tar -czf - ./*) >"$2"
 sha256sum <"$2" | cut -d ' ' -f 1

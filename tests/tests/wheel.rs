@@ -33,6 +33,8 @@ fn the_wheel_runs_the_demo_and_the_notebooks() {
     // The distribution named `sheaf` on PyPI is another project, and models logged to MLflow require this one by name.
     let file_name = wheel.file_name().unwrap().to_string_lossy().into_owned();
     assert!(file_name.starts_with(concat!("sheaf_ml-", env!("CARGO_PKG_VERSION"), "-")), "{file_name}");
+    let listing = run(Command::new("python3").args(["-m", "zipfile", "--list"]).arg(&wheel));
+    assert!(!String::from_utf8_lossy(&listing.stdout).contains(".pyc"), "the wheel contains bytecode from the checkout");
     run(Command::new("python3").args(["-m", "venv"]).arg(&home));
     let python = home.join("bin/python");
     // Install only the wheel and its dependencies.

@@ -61,5 +61,7 @@ fn the_bundle_rejects_a_binary_that_needs_a_newer_glibc() {
     assert!(refused.code == 1 && refused.stderr.contains("GLIBC_2.35 f1"), "{refused:?}");
     assert!(!folder.path().join("bundle.tar.gz").exists());
     let sha256 = run_script(&folder, "SHEAF_GLIBC=2.35 \"$DEPLOY/vm/bundle.sh\" program bundle.tar.gz").succeeded().stdout;
+    let unpacked = run_script(&folder, "mkdir -m 751 host && tar -xpzf bundle.tar.gz -C host && stat -c %a host");
+    assert_eq!(unpacked.succeeded().stdout.trim(), "751");
     assert_eq!(sha256, run_script(&folder, "sha256sum bundle.tar.gz | cut -d ' ' -f 1").stdout);
 }
