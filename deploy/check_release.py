@@ -89,7 +89,7 @@ def run(*command: str | Path, env: dict[str, str] | None = None) -> str:
 
 def require_clean_checkout(commit: str) -> None:
     """Exits unless the files are those of the commit."""
-    if changes := run("git", "--no-optional-locks", "status", "--porcelain"):
+    if changes := run("git", "--no-optional-locks", "status", "--porcelain", "--untracked-files=normal"):
         sys.exit(f"the checkout is not clean; commit or remove these changes:\n{changes}")
     if run("git", "rev-parse", "HEAD") != commit:
         sys.exit(f"the checkout is no longer at {commit}; check it out again to resume")
@@ -122,6 +122,18 @@ def kill_marked_processes() -> None:
         seen |= found
 
 
+def list_checksums(dist: Path) -> str:
+    """Returns the SHA-256 of each file of a release, in the format of `sha256sum`."""
+    files = sorted(path for path in dist.iterdir() if path.is_file())
+    return "".join(f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n" for path in files)
+
+
+def require_unchanged_release(dist: Path) -> None:
+    """Exits unless the files of a release are those that were built."""
+    if list_checksums(dist) != dist.with_name("SHA256SUMS").read_text():
+        sys.exit(f"the files in {dist} have changed since they were built; delete {dist.parent} to start again")
+
+
 def build_wheel(dist: Path, tools: Path, commit: str) -> None:
     """Builds the wheel and the bundle. `dist` exists only once both have succeeded."""
     # A wrapper such as Clippy is meant for the build of the tests.
@@ -137,6 +149,7 @@ def build_wheel(dist: Path, tools: Path, commit: str) -> None:
     print(run("deploy/wheel.sh", staged, env=environment).replace(str(staged), str(dist)), flush=True)
     run("deploy/vm/bundle.sh", staged / "sheaf", staged / "sheaf-host.tar.gz")
     require_clean_checkout(commit)
+    dist.with_name("SHA256SUMS").write_text(list_checksums(staged))
     staged.rename(dist)
 
 
@@ -206,12 +219,13 @@ def run_tests(binary: TestBinary, tests: list[str], results: ResultLog, commit: 
         results.record(binary.qualify(test), False, now - running.get(test, now), output)
 
 
-def run_doctests(results: ResultLog) -> None:
+def run_doctests(results: ResultLog, commit: str) -> None:
     """Runs the doctests, which have one result together. `--doc` would also build those that a manifest disables."""
     runner = configure_runner("sh", "-c", 'case "${0%/*}" in */deps) ;; *) exec "$0" "$@" ;; esac')
     command = [*CARGO_TEST, "--no-fail-fast", runner, "--", "--include-ignored"]
     start = time.monotonic()
     done = subprocess.run(command, capture_output=True, errors="replace", start_new_session=True, check=False)
+    require_clean_checkout(commit)
     results.record(DOCTESTS, done.returncode == 0, time.monotonic() - start, done.stderr + done.stdout)
 
 
@@ -222,6 +236,7 @@ def check_commit(home: Path, filters: list[str], rerun_failed: bool) -> bool:
     dist = home / commit / "dist"
     if not dist.exists():
         build_wheel(dist, home / "tools", commit)
+    require_unchanged_release(dist)
     (wheel,) = dist.glob("*.whl")
     os.environ.update(SHEAF_TEST_PROGRAM=str(dist / "sheaf"), SHEAF_TEST_WHEEL=str(wheel), SHEAF_REQUIRE_TOOLS="1")
     results = ResultLog(dist.with_name("results.jsonl"), hashlib.sha256((dist / "sheaf").read_bytes()).hexdigest())
@@ -242,9 +257,10 @@ def check_commit(home: Path, filters: list[str], rerun_failed: bool) -> bool:
             if tests := [test for test in binary.tests if is_due(binary.qualify(test))]:
                 run_tests(binary, tests, results, commit)
         if is_due(DOCTESTS):
-            run_doctests(results)
+            run_doctests(results, commit)
     finally:
         results.print_summary(names)
+    require_unchanged_release(dist)
     return all(results.latest.get(name) == "passed" for name in names)
 
 
@@ -254,6 +270,7 @@ def main() -> None:
     parser.add_argument("filters", nargs="*", metavar="TEXT", help="run only tests whose names contain one of these")
     parser.add_argument("--threads", type=int, help="tests that run at once (default: RUST_TEST_THREADS, or the cores)")
     parser.add_argument("--rerun-failed", action="store_true", help="run failed tests again; the summary names them")
+    parser.set_defaults(threads=os.environ.get("RUST_TEST_THREADS"))
     arguments = parser.parse_args()
     if arguments.threads is not None:
         if arguments.threads < 1:
@@ -266,7 +283,8 @@ def main() -> None:
     if target := os.environ.get("CARGO_TARGET_DIR"):
         os.environ["CARGO_TARGET_DIR"] = os.path.abspath(target)
     os.chdir(root)
-    home = Path(os.environ.get("CARGO_TARGET_DIR", "target"), "release-check").resolve()
+    metadata = json.loads(run("cargo", "metadata", "--no-deps", "--format-version=1"))
+    home = Path(metadata["target_directory"], "release-check").resolve()
     home.mkdir(parents=True, exist_ok=True)
     with (home / "lock").open("w") as lock:
         try:

@@ -14,6 +14,7 @@ from pathlib import Path
 LIBRARY = """
 //! ```
 //! assert!(!std::path::Path::new("target/fail").exists(), "the example is wrong");
+//! std::fs::rename("target/edited", "edited").ok();
 //! ```
 #[cfg(test)]
 mod tests {
@@ -132,11 +133,23 @@ class ReleaseCheck(unittest.TestCase):
         self.assertEqual(len(self.read_results()), 3)
         self.assertEqual((self.target / "builds").read_text(), "\n")
 
+        wheel = next(self.target.glob("release-check/*/dist/a.whl"))
+        wheel.write_text("another wheel")
+        self.check(1, "have changed since they were built")
+        wheel.unlink()
+        self.check(1, "have changed since they were built")
+
     def test_a_rejected_executable_or_a_changed_checkout_stops_the_check(self):
         (self.target / "reject").touch()
         self.check(1, "bundle.sh failed")
         (self.target / "reject").unlink()
         self.check(1, "no test has a name that contains 'typo'", "typo")
-        (self.target / "script").write_text("touch edited")
+        (self.target / "edited").touch()
+        self.check(1, "0 passed, 0 failed, 3 not run", "doctests")
+        (self.root / "edited").unlink()
+        (self.target / "script").write_text("touch edited; git config status.showUntrackedFiles no")
         self.check(1, "0 passed, 0 failed, 3 not run", "b_script")
         self.check(1, "the checkout is not clean")
+        (self.root / "edited").unlink()
+        (self.target / "script").write_text("echo x >$SHEAF_TEST_WHEEL")
+        self.check(1, "have changed since they were built", "b_script")
