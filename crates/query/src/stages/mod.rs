@@ -26,11 +26,11 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, internal_err};
 use datafusion::physical_plan::Partitioning;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
-use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, PartitionMode};
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::union::UnionExec;
-use sheaf_sql::physical::{QuerySettings, with_inputs};
+use sheaf_sql::physical::{QuerySettings, is_global_aggregate, with_inputs};
 use sheaf_sql::traversal::TreeTraversal;
 
 use self::bloom_filter::PlannedFilter;
@@ -109,6 +109,15 @@ impl PlanCutter {
                 _ => self.cut_partitioned_join(join)?,
             };
             return with_inputs(Arc::clone(node), sides);
+        }
+        // Without a stage of its own, a median would be computed again by every task of the join.
+        if let Some(join) = node.downcast_ref::<CrossJoinExec>()
+            && is_global_aggregate(join.left())
+            && count_partitions(join.right()) > 1
+        {
+            let stage = self.add_stage(join.left(), StageOutput::Gathered)?;
+            let totals: PlanRef = Arc::new(CoalescePartitionsExec::new(self.graph.read(stage)));
+            return with_inputs(Arc::clone(node), vec![totals, self.cut(join.right())?]);
         }
 
         let cut = Arc::clone(node).map_children(|input| {

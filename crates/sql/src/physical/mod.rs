@@ -25,6 +25,7 @@ pub use crate::plan_rewriting::{column_index, with_inputs};
 pub use crate::settings::QuerySettings;
 pub use crate::size_estimate::{estimate_output_bytes, estimate_row_bytes, estimate_row_width};
 use crate::workarounds::distribution_requirements::DeclareRequirementsRule;
+pub use crate::workarounds::distribution_requirements::is_global_aggregate;
 use crate::workarounds::lambda_variables::RenumberLambdaVariablesRule;
 use crate::workarounds::pushdown_guards::guard_pushdown;
 pub use crate::workarounds::require_single_partition::RequireSinglePartitionExec;

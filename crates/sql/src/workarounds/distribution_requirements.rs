@@ -6,6 +6,7 @@
 //! | Operator | Requirement | Enforced by |
 //! |---|---|---|
 //! | nested loop join that emits unmatched left rows, or a left row once for many matches | the entire right side in one task, because a task sees only its own matches | this module |
+//! | cross join with a global aggregate | that one row as the buffered side, even if the other is estimated to be empty | this module |
 //! | LIMIT and OFFSET | ordered input, not just a single partition | this module |
 //! | hash join of those types, including a null-aware join | both sides partitioned alike, or a single task | the query crate's join rules |
 //! | scalar subquery | a single row | `sql::rules` |
@@ -17,7 +18,8 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinType, Result};
 use datafusion::physical_expr::LexOrdering;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::joins::NestedLoopJoinExec;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
@@ -39,6 +41,11 @@ impl PhysicalOptimizerRule for DeclareRequirementsRule {
         let rewritten = plan.transform_up(|node| {
             if node.is::<NestedLoopJoinExec>() {
                 fix_nested_loop_join(node, max_build_bytes)
+            } else if let Some(join) = node.downcast_ref::<CrossJoinExec>()
+                && is_global_aggregate(join.right())
+                && !is_global_aggregate(join.left())
+            {
+                Ok(Transformed::yes(join.swap_inputs()?))
             } else if node.is::<GlobalLimitExec>() {
                 require_limit_ordering(node)
             } else {
@@ -54,6 +61,14 @@ impl PhysicalOptimizerRule for DeclareRequirementsRule {
 
     fn schema_check(&self) -> bool {
         true
+    }
+}
+
+/// Returns whether a plan is an aggregation without GROUP BY, or a projection of one.
+pub fn is_global_aggregate(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    match plan.downcast_ref::<ProjectionExec>() {
+        Some(projection) => is_global_aggregate(projection.input()),
+        None => plan.downcast_ref::<AggregateExec>().is_some_and(|aggregate| aggregate.group_expr().expr().is_empty()),
     }
 }
 
