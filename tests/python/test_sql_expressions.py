@@ -63,6 +63,12 @@ class Expressions(Case):
         with self.assertRaisesRegex(AssertionError, "by zero"):
             self.cluster.query("SELECT id FROM t WHERE views >= 0 AND clicks / views > 1", *TABLES)
 
+    def test_a_select_list_is_computed_only_for_the_remaining_rows(self):
+        pq.write_table(pa.table({"n": [2, 0], "a": [1, 1], "b": [5, 5]}), self.folder / "narrowed.parquet")
+        for source in ["g WHERE n > 0", "(SELECT * FROM g ORDER BY n DESC LIMIT 1)"]:
+            rows = self.cluster.query(f"SELECT n, (a + b) / n AS v FROM {source}", "--table", "g=narrowed.parquet")
+            self.assertEqual(rows.to_pylist(), [{"n": 2, "v": 3}])
+
     def test_a_guard_still_prunes_row_groups(self):
         # The first row group is damaged, so it cannot be read.
         path = self.folder / "groups.parquet"

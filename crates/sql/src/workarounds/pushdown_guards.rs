@@ -5,6 +5,7 @@
 //! | Rule | Hidden operators | Reason |
 //! |---|---|---|
 //! | projection pushdown | sort-merge joins with a filter | it narrows both sides but leaves the old column indices in the filter, which gives wrong or missing rows (apache/datafusion#24414, fixed in 56) |
+//! | projection pushdown | projections that compute values above a filter or a limit | it computes them for the dropped rows too, where they may fail |
 //! | filter pushdown | operators whose input has duplicate column names, as after a self-join | it resolves columns by name, and compares a column with itself |
 
 use std::collections::HashSet;
@@ -16,13 +17,17 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::SortMergeJoinExec;
+use datafusion::physical_plan::limit::GlobalLimitExec;
+use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
 
+use crate::plan_rewriting::column_index;
 use crate::traversal::TreeTraversal;
 
 /// The name of the projection pushdown rule.
@@ -41,8 +46,8 @@ struct GuardedPushdownRule {
 
 /// Wraps a pushdown rule in its guard. Other rules are returned unchanged.
 pub(crate) fn guard_pushdown(rule: Rule) -> Rule {
-    let should_hide = match rule.name() {
-        PROJECTION_PUSHDOWN_RULE => is_filtered_sort_merge_join,
+    let should_hide: fn(&dyn ExecutionPlan) -> bool = match rule.name() {
+        PROJECTION_PUSHDOWN_RULE => |node| is_filtered_sort_merge_join(node) || may_compute_dropped_rows(node),
         name if name.starts_with(FILTER_PUSHDOWN_PREFIX) => has_duplicate_input_names,
         _ => return rule,
     };
@@ -51,6 +56,41 @@ pub(crate) fn guard_pushdown(rule: Rule) -> Rule {
 
 fn is_filtered_sort_merge_join(node: &dyn ExecutionPlan) -> bool {
     node.downcast_ref::<SortMergeJoinExec>().is_some_and(|join| join.filter().is_some())
+}
+
+/// Returns whether a node computes values, and could be moved below a limit, or below a filter whose columns it keeps.
+fn may_compute_dropped_rows(node: &dyn ExecutionPlan) -> bool {
+    let list_columns = |projection: &ProjectionExec| -> Vec<usize> {
+        projection.expr().iter().filter_map(|item| column_index(&item.expr)).collect()
+    };
+    let Some(projection) = node.downcast_ref::<ProjectionExec>() else { return false };
+    let kept = list_columns(projection);
+    if kept.len() == projection.expr().len() {
+        return false;
+    }
+
+    let mut pending = vec![(projection.input(), kept)];
+    while let Some((below, kept)) = pending.pop() {
+        if below.fetch().is_some() || below.is::<GlobalLimitExec>() {
+            return true;
+        }
+        let width = below.schema().fields().len();
+        if let Some(filter) = below.downcast_ref::<FilterExec>() {
+            if collect_columns(filter.predicate()).iter().all(|column| kept.contains(&column.index())) {
+                return true;
+            }
+        } else if let Some(inner) = below.downcast_ref::<ProjectionExec>() {
+            // An inner projection that computes values has been checked itself.
+            let columns = list_columns(inner);
+            if columns.len() == width {
+                pending.push((inner.input(), kept.iter().map(|index| columns[*index]).collect()));
+            }
+        } else if !below.is::<HiddenExec>() {
+            let inputs = below.children().into_iter().filter(|input| input.schema().fields().len() == width);
+            pending.extend(inputs.map(|input| (input, kept.clone())));
+        }
+    }
+    false
 }
 
 fn has_duplicate_input_names(node: &dyn ExecutionPlan) -> bool {
