@@ -10,7 +10,6 @@
 pub(crate) mod aggregates;
 pub(crate) mod arithmetic;
 pub(crate) mod as_trained;
-pub(crate) mod asof_value;
 pub mod catalog;
 mod dates;
 pub(crate) mod from_text;

@@ -2,6 +2,7 @@
 //!
 //! Queries are rewritten so that their results depend only on their inputs. `sheaf-query` distributes the plans.
 
+mod asof_value;
 pub mod blocking;
 pub mod bundle_schema;
 mod column_references;

@@ -14,7 +14,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::StreamExt;
 
 use super::sort::buffer::compact_views;
-use crate::functions::asof_value::{NAME, find_partners};
+use crate::asof_value::{NAME, find_partners};
 use crate::plan_rewriting::window_function_name;
 use crate::unary;
 

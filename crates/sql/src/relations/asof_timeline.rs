@@ -14,7 +14,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, Join, LogicalPlan, LogicalPl
 
 use super::asof::{DUPLICATE, IS_LEFT, LEFT_KEY, PARTNER_TIME, RIGHT_KEY, TIME};
 use super::builder::{RunningWindow, columns, filter, numbered_columns, project, with_numbered_names};
-use crate::functions::asof_value::asof_value;
+use crate::asof_value::asof_value;
 
 const TIE_BREAKERS: &str = "__asof_tie_breakers";
 const RIGHT_COLUMN: &str = "__asof_right_";

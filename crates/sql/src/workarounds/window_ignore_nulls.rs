@@ -46,12 +46,8 @@ pub fn from_name_and_flags(name: &str, flags: WindowFlags) -> Option<Arc<WindowU
     all_default_window_functions()
         .into_iter()
         .chain(
-            [
-                sheaf_spark::operators::range_value(),
-                crate::forecast::forecast_examples(),
-                crate::functions::asof_value::asof_value(),
-            ]
-            .map(Arc::new),
+            [sheaf_spark::operators::range_value(), crate::forecast::forecast_examples(), crate::asof_value::asof_value()]
+                .map(Arc::new),
         )
         .find(|function| function.name() == name)
         .map(|function| with_flags(function, flags))
