@@ -41,6 +41,15 @@ class DataFrames(SessionCase):
         for found, expected in zip(json.loads(output.getvalue()), [-0.02055638, 0.026793], strict=True):
             self.assertAlmostEqual(found, expected, 5)
 
+    def test_a_preview_computes_no_later_row(self):
+        pq.write_table(pa.table({"x": ["1", "2", "3", "four"]}), "preview.parquet")
+        rows = self.spark.read.parquet("preview.parquet")
+        parse = F.udf(lambda text: int(text) + 1, "long")
+        self.assertEqual(rows.withColumn("y", parse("x")).take(2), [("1", 2), ("2", 3)])
+        self.assertEqual(rows.where("x > '1'").select(parse("x")).head(2), [(3,), (4,)])
+        for digits in [rows.where("x < 'a'"), rows.limit(3)]:
+            self.assertEqual(digits.withColumn("y", parse("x")).where("y > 3").collect(), [("3", 4)])
+
     def test_splits_of_duplicate_rows_are_disjoint_and_stable(self):
         pq.write_table(pa.table({"x": [1] * 250}), "equal.parquet")
         rows = self.spark.read.parquet("equal.parquet")

@@ -44,7 +44,8 @@ class Scope:
 
     def make_barrier(self) -> str:
         """Returns a constant that the optimizer cannot move a condition below, so that other filters run first."""
-        if self.has_aggregate or self.is_join or not (self.frame.filters or self._sees_dropped):
+        # A projection needs none, because no filter is moved below the Python call that it tests.
+        if self.has_aggregate or self.is_join or not self._sees_dropped:
             return "0"
         frame, _, constant = self.frame.explode("array(0)")
         self.frame = replace(self.frame, step=frame.step)
