@@ -86,7 +86,7 @@ class Windows(QueryCase):
         ranks = ["rank()", "dense_rank()", "percent_rank()", "cume_dist()"]
         self.assert_matches_duckdb(select_over(ranks, "PARTITION BY k ORDER BY rare"), SMALL)
         calls = ["row_number()", "ntile(7)", "lag(s)", "lag(n, 2500, -1)", "lead(s, 2, '')", "lead(n, -1)", "lag([n])"]
-        calls += ["lag(rare, 2 IGNORE NULLS)", "lead(n, 2 IGNORE NULLS)"]
+        calls += ["lag(rare, 2 IGNORE NULLS)", "lead(n, 2 IGNORE NULLS)", "lag(n, 0, 9 IGNORE NULLS)"]
         self.assert_matches_duckdb(select_over(calls, "PARTITION BY k ORDER BY id DESC"), SMALL)
 
     def test_sliding_frames_match_grouped_aggregates(self):

@@ -162,6 +162,7 @@ impl WindowSpec {
         let flags = function.fun().inner().downcast_ref::<FlaggedWindowFunc>()?.flags();
         let (_, options) = function.args().split_first()?;
         let mut default = &ScalarValue::Null;
+        let mut ignores_nulls = flags.ignore_nulls;
         let (position, frame) = match (function.fun().name(), options) {
             ("first_value", _) => (1, Frame::from_call(call, input, &mut self.groups)?),
             ("last_value", _) => (-1, Frame::from_call(call, input, &mut self.groups)?),
@@ -173,6 +174,8 @@ impl WindowSpec {
                 default = options.get(1).map_or(Some(default), read_constant)?;
                 let distance = options.first().map_or(Some(1), read_integer)?;
                 let offset = if (name == "lag") == flags.reversed { distance } else { distance.saturating_neg() };
+                // An offset of zero is the current row, even if it is null.
+                ignores_nulls &= offset != 0;
                 match offset {
                     ..=-1 => (offset, Frame { start: FrameEdge::Unbounded, end: FrameEdge::Rows(-1) }),
                     1.. if flags.ignore_nulls => (offset, Frame { start: FrameEdge::Rows(1), end: FrameEdge::Unbounded }),
@@ -192,7 +195,7 @@ impl WindowSpec {
         };
         let data_type = call.field().ok()?.data_type().clone();
         let default = if default.is_null() { None } else { Some(default.cast_to(&data_type).ok()?) };
-        Some((WindowFunction::Value(ValueChoice { position, ignores_nulls: flags.ignore_nulls, default, data_type }), frame))
+        Some((WindowFunction::Value(ValueChoice { position, ignores_nulls, default, data_type }), frame))
     }
 }
 
