@@ -35,6 +35,7 @@ class StageMetrics(QueryCase):
         self.assertEqual(stages[-1]["rows"], ROWS)
         self.assertGreater(stages[0]["shuffled_bytes"], 0)
         self.assertEqual(stages[0]["replicated_bytes"], stages[0]["shuffled_bytes"])
+        self.assertNotIn(str(self.folder), str(stages), "the location of the store is hidden from API tokens")
 
     def test_a_terminal_shows_the_whole_run_despite_its_row_limit(self):
         text = self.run_sql(f"\nexplain /* slow */ analyze {WINDOW};", f"{ONE_WORKER} --dialect spark")

@@ -95,7 +95,7 @@ fn output_schema() -> SchemaRef {
 impl DisplayAs for ShardsExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let files = if self.options.output.is_some() { "output" } else { "shards" };
-        write!(f, "ShardsExec: files={files}, area={}", self.options.output_dir)
+        write!(f, "ShardsExec: files={files}")
     }
 }
 
