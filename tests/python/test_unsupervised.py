@@ -148,6 +148,18 @@ class Bisecting(UnsupervisedCase):
                 distances = np.linalg.norm(new - peer.cluster_centers_[expected], axis=1)
                 np.testing.assert_allclose(scored["distance"], distances, rtol=1e-6)
 
+    def test_tree_describes_the_predicted_clusters_of_mixed_features(self):
+        random = np.random.default_rng(3)
+        for numbers in (0, 7):
+            with self.subTest(numbers=numbers):
+                rows = to_rows(random.normal(size=(301, numbers)).astype(np.float32))
+                rows = rows.assign(g=random.choice(list("pqr"), 301), h=random.choice(list("stuv"), 301))
+                result = self.fit(rows, BISECTING | {"k": 5}, features=[{"one_hot": ["g", "h"]}], shard_rows=100)
+                leaves = self.read_table(result, "tree").dropna(subset="cluster").sort_values("cluster")
+                clusters = pd.get_dummies(rows).astype(float).groupby(self.predict(result, rows)["cluster"])
+                self.assertEqual(list(leaves["weight"]), list(clusters.size()))
+                np.testing.assert_allclose(leaves["sse"], clusters.var(ddof=0).sum(axis=1) * clusters.size(), atol=1e-6)
+
     def test_small_and_constant_clusters_are_not_split(self):
         rows = pd.DataFrame({"x": np.repeat([0, 1, 1_000, 1_050], [20, 10, 3, 2])})
         for train, sizes in [

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::kernels::DesignStatistics;
-use sheaf_learn_core::kernels::dense_rows::{DenseRows, add_scaled_quads, multiply_quads};
-use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
+use sheaf_learn_core::kernels::dense_rows::DenseRows;
+use sheaf_learn_core::kernels::feature_rows::FeatureTransform;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::{feature_shifts_and_scales, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
@@ -23,7 +23,7 @@ use sheaf_numeric::simd::SimdLevel;
 use sheaf_statistics::value_grid::ValueGrid;
 use sheaf_trees::params::seed;
 
-use crate::clusters::cluster_rows::ClusterRows;
+use crate::clusters::cluster_rows::{ClusterRows, ShardFeatures};
 use crate::model::hierarchy::{ClusterNode, ClusterSplit, HierarchyModel};
 use crate::model::{FitResult, Model};
 use crate::optimizer::dot;
@@ -101,6 +101,11 @@ impl BisectingLearner {
         (chosen, leaves)
     }
 
+    fn view_shard<'a>(&self, step: &'a BisectingStep, rows: &TrainingRows<'a>) -> ShardFeatures<'a> {
+        let dense = DenseRows::new(&rows.design);
+        ShardFeatures { simd: self.simd, dense, transform: &step.transform, weights: rows.roles.weight }
+    }
+
     /// Starts to split a node, with a random hyperplane through its center.
     fn start_trial(&self, state: &mut BisectingState, node: usize) {
         let (stream, center) = (RandomStream::new(self.seed, "bisection", node as u64, 0), &state.nodes[node].center);
@@ -165,63 +170,30 @@ impl SumAlgorithm for BisectingLearner {
 
     fn refresh_cache(&self, step: &BisectingStep, rows: &TrainingRows<'_>, clusters: &mut Self::Cache) -> usize {
         if clusters.is_empty() || clusters.len() > step.splits.len() {
-            *clusters = vec![Some(ClusterRows::new(self.simd, &rows.design))];
+            *clusters = vec![Some(ClusterRows::new(&rows.design))];
         }
         clusters.resize_with(step.splits.len(), || None);
-        let (dense, mut entries) = (DenseRows::new(&rows.design), Vec::new());
+        let shard = self.view_shard(step, rows);
         // Children follow their parents, so one pass moves the rows to the leaves.
         for (node, split) in step.splits.iter().enumerate() {
             let Some(split) = split else { continue };
             let Some(cluster) = clusters[node].take() else { continue };
-            let normal = dense.gather(|j| split.normal[j]);
-            let mut sides = [Vec::new(), Vec::new()];
-            cluster.for_each(
-                self.simd,
-                &dense,
-                step.transform.as_affine(),
-                #[inline(always)]
-                |row, numbers| {
-                    step.transform.read_entries(&dense.others, row, &mut entries);
-                    let position = sides[0].len() + sides[1].len();
-                    sides[split.complete_side(multiply_quads(&normal, numbers), dense.indices().len(), &entries)].push(position);
-                },
-            );
-            for (child, positions) in (split.first_child..).zip(sides) {
-                clusters[child] = Some(cluster.take(&positions));
+            let children = cluster.split(&cluster.bisect(&shard, &split.normal, split.threshold));
+            for (index, child) in (split.first_child..).zip(children) {
+                clusters[index] = Some(child);
             }
         }
         size_of_val(clusters.as_slice()) + clusters.iter().flatten().map(ClusterRows::bytes).sum::<usize>()
     }
 
     fn sum(&self, step: &BisectingStep, rows: &TrainingRows<'_>, clusters: &Self::Cache) -> Vec<f64> {
-        let stride = rows.design.width + 2;
-        let (dense, mut entries) = (DenseRows::new(&rows.design), Vec::new());
-        let mut sums = vec![0.0; step.trials.len() * 2 * stride];
-        let mut numeric_sums = vec![dense.gather(|_| 0.0); step.trials.len() * 2];
-        for (trial, (node, split, _)) in step.trials.iter().enumerate() {
-            let normal = dense.gather(|j| split.normal[j]);
-            clusters[*node].as_ref().expect("only leaves are split").for_each(
-                self.simd,
-                &dense,
-                step.transform.as_affine(),
-                #[inline(always)]
-                |row, numbers| {
-                    step.transform.read_entries(&dense.others, row, &mut entries);
-                    let child =
-                        2 * trial + split.complete_side(multiply_quads(&normal, numbers), dense.indices().len(), &entries);
-                    let (sums, weight) = (&mut sums[child * stride..][..stride], rows.weight(row));
-                    add_scaled_quads(&mut numeric_sums[child], weight, numbers);
-                    let mut squares: f64 = multiply_quads(numbers, numbers).iter().sum();
-                    for (j, x) in &entries {
-                        sums[2 + j] += weight * x;
-                        squares += x * x;
-                    }
-                    add_scaled(&mut sums[..2], weight, &[1.0, squares]);
-                },
-            );
-        }
-        for (sums, numeric_sums) in sums.chunks_exact_mut(stride).zip(numeric_sums) {
-            dense.indices().zip(numeric_sums.as_flattened()).for_each(|(j, sum)| sums[2 + j] = *sum);
+        let shard = self.view_shard(step, rows);
+        let mut sums = Vec::with_capacity(step.trials.len() * 2 * (rows.design.width + 2));
+        for (node, split, _) in &step.trials {
+            let cluster = clusters[*node].as_ref().expect("only leaves are split");
+            for side_sums in cluster.bisect(&shard, &split.normal, split.threshold).sums {
+                sums.extend(side_sums);
+            }
         }
         sums
     }

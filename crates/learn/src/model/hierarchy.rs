@@ -27,13 +27,9 @@ impl ClusterSplit {
     /// Returns 0 or 1, the side on which a row lies.
     #[inline(always)]
     pub fn find_side(&self, features: &[(usize, f64)]) -> usize {
-        self.complete_side([0.0; 4], 0, features)
-    }
-
-    /// Does the same, given the four interleaved sums over the first `position` features and the remaining features.
-    #[inline(always)]
-    pub fn complete_side(&self, mut sums: [f64; 4], position: usize, features: &[(usize, f64)]) -> usize {
-        for (position, (j, x)) in (position..).zip(features) {
+        // Training adds the terms in the same order.
+        let mut sums = [0.0; 4];
+        for (position, (j, x)) in features.iter().enumerate() {
             sums[position % 4] += self.normal[*j] * x;
         }
         usize::from((sums[0] + sums[2]) + (sums[1] + sums[3]) > self.threshold)
