@@ -317,6 +317,19 @@ class LinearModels(LearnerCase):
     def test_svm_on_word_counts_is_optimal(self):
         self.assert_optimal(generate_texts(4), SVM | {"l2": 0.02, "solver": "newton", "tolerance": 1e-9})
 
+    def test_svm_that_starts_from_a_sample_is_optimal_in_full_tier(self):
+        rows, train = generate(19, 2, size=25_000).drop(columns=["c", "d"]), SVM | {"l2": 1e-3}
+        cases = {
+            "representative": rows,
+            "one class": rows.sort_values("y"),
+            "no weight": rows.sort_values("w"),
+            "missing feature": rows.assign(b=(rows.index > 24_990) * 1.0),
+        }
+        for sample, case in cases.items():
+            with self.subTest(sample):
+                self.assert_optimal(case, train)
+        self.assert_independent_of_workers(rows, train | {"tolerance": 1e-3})
+
     def test_svm_probabilities_follow_platt(self):
         rows = generate(5, 2).drop(columns="w")
         scored = self.predict(self.assert_optimal(rows, SVM), rows, "--margins")

@@ -35,7 +35,7 @@ use crate::stage_aggregator::ResumePoint;
 use crate::stage_progress::{CheckpointSchedule, StagePosition, StageSnapshot};
 
 /// The checkpoint format version. Increase it whenever older checkpoints could be misread.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 /// The header that precedes the state in a stored checkpoint.
 #[derive(Debug, Serialize, Deserialize)]

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric, WireValue};
-use sheaf_learn_core::kernels::{DesignMatrix, DesignStatistics, RowTargets, compute_statistics};
+use sheaf_learn_core::kernels::{DesignColumn, DesignMatrix, DesignStatistics, RowTargets, compute_statistics};
 use sheaf_learn_core::program::elementwise::ElementwisePartial;
 use sheaf_learn_core::program::integer_sums::with_integer_sums_if_wide;
 use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
@@ -34,6 +34,21 @@ impl TrainingRows<'_> {
     #[inline(always)]
     pub fn weight(&self, row: usize) -> f64 {
         self.roles.weight.map_or(1.0, |weights| weights[row])
+    }
+
+    /// Returns a view of the first rows.
+    pub fn head(&self, rows: usize) -> Self {
+        let mut design = DesignMatrix { rows, ..self.design.clone() };
+        for (_, column) in &mut design.columns {
+            match column {
+                DesignColumn::F32(values) => *values = &values[..rows],
+                DesignColumn::F64(values) => *values = &values[..rows],
+                DesignColumn::Code { codes, .. } => *codes = &codes[..rows],
+                DesignColumn::Sparse { offsets, .. } | DesignColumn::Packed { offsets, .. } => *offsets = &offsets[..=rows],
+            }
+        }
+        let [weight, offset] = [self.roles.weight, self.roles.offset].map(|values| values.map(|values| &values[..rows]));
+        Self { design, roles: RowTargets { target: &self.roles.target[..rows], weight, offset, ..self.roles } }
     }
 }
 

@@ -4,6 +4,9 @@
 //! hinge, is minimized by an interior-point method: a logarithmic barrier smooths the kink, Newton's method solves each
 //! smoothed problem, and the solutions are extrapolated along the central path as the smoothing goes to 0. The slack
 //! variables are eliminated in closed form, so workers keep no state per row.
+//!
+//! On a large table, a classifier solves the first stages on a sample: the first rows of each shard. The later stages use
+//! all rows, so the optimum is the same. If the sample misleads, as it does with rare features, the path starts again.
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
@@ -18,7 +21,7 @@ use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_paramete
 use sheaf_model_spec::parameter_reader::ParameterReader;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
-use sheaf_numeric::math::{exp, ln, log1pexp, sigmoid};
+use sheaf_numeric::math::{exp, ln, logistic};
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 use sheaf_statistics::value_grid::ValueGrid;
 use sheaf_trees::objective::LinkFunction;
@@ -49,6 +52,15 @@ const LBFGS_SMOOTHING: f64 = 1e-3;
 const SMALL_SMOOTHING: f64 = 1e-6;
 const MIN_SMOOTHING: f64 = 1e-14;
 
+/// The number of rows for each row of the sample.
+const SAMPLE_RATIO: usize = 16;
+/// The minimum size of the sample, in rows per coefficient.
+const MIN_SAMPLE_ROWS: usize = 512;
+/// The stages with at least this smoothing use the sample.
+const MIN_SAMPLE_SMOOTHING: f64 = 0.01;
+/// The number of passes after which the sample is given up. It has no optimum if it lacks a class.
+const MAX_SAMPLE_PASSES: u32 = 32;
+
 /// A row's loss and its derivatives by the margin and by the logarithm of the scale.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LossTerms {
@@ -76,7 +88,7 @@ pub(super) fn smooth_kink(r: f64, slope: f64, sign: f64, mu: f64) -> LossTerms {
 /// The role of the third argument of [`RowLoss::evaluate`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LossShape {
-    /// It is not used.
+    /// It does not change the shape.
     Smooth,
     /// It is the smoothing of the kink.
     Kinked,
@@ -105,6 +117,32 @@ pub(super) trait RowLoss: Send + Sync + 'static {
     /// Creates the model. `variances` are those of the intercept, the coefficients of the stored columns and the log scale.
     fn create_model(&self, linear: LinearModel, _scale: f64, _variances: impl FnOnce() -> Vec<f64>) -> Model {
         Model::Linear(linear)
+    }
+}
+
+/// The log loss of Platt's method, with a smoothed target for each class. Its derivatives are by the slope.
+struct CalibrationLoss([f64; 2]);
+
+impl RowLoss for CalibrationLoss {
+    const TASK: PredictionTask = PredictionTask::Binary;
+
+    #[inline(always)]
+    fn shape(&self) -> LossShape {
+        LossShape::Smooth
+    }
+
+    #[inline(always)]
+    fn evaluate(&self, margin: f64, target: f64, slope: f64) -> LossTerms {
+        let [negative, positive] = self.0;
+        let smoothed = if target == 1.0 { positive } else { negative };
+        let logit = slope * margin;
+        let terms = logistic(logit);
+        LossTerms {
+            loss: terms.softplus - smoothed * logit,
+            gradient: (terms.sigmoid - smoothed) * margin,
+            curvature: terms.derivative * margin * margin,
+            ..LossTerms::default()
+        }
     }
 }
 
@@ -138,6 +176,16 @@ pub(super) struct EstimatorState {
     converged: bool,
     /// For a classifier, the fit of the slope that converts margins to log-odds.
     calibration: Option<PenalizedOptimizer>,
+    sampling: Option<SamplingPhase>,
+}
+
+/// The progress of a start from a sample.
+#[derive(Serialize, Deserialize)]
+enum SamplingPhase {
+    /// The sample has been read this many times.
+    Sample(u32),
+    /// The first stage on all rows is running. The sample predicts that it moves the solution by this step.
+    Trial(Vec<f64>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -145,7 +193,14 @@ pub(super) enum EstimatorStep {
     /// Summarizes the transformed targets around this value.
     Targets(f64),
     /// Evaluates the loss. The Hessian is computed if there are centers and factors for it.
-    Loss { function: LinearFunction, origin: f64, unit: f64, parameter: f64, standardization: Option<(Vec<f64>, Vec<f64>)> },
+    Loss {
+        function: LinearFunction,
+        origin: f64,
+        unit: f64,
+        parameter: f64,
+        standardization: Option<(Vec<f64>, Vec<f64>)>,
+        is_sampled: bool,
+    },
     /// Evaluates the log loss of the margins times a slope, with this smoothed target for each class.
     Calibration(LinearFunction, f64, [f64; 2]),
 }
@@ -175,6 +230,10 @@ pub(super) fn warn_about_features(schema: &EncodedSchema, scaling: &FeatureScali
     let unused = names.iter().filter(|(j, _)| scaling.factor[*j] == 0.0 || dependent.get(*j) == Some(&true));
     let list = super::glm::format_name_list(unused.map(|(_, name)| name.as_str()))?;
     Some(format!("these features are constant or collinear with earlier features, and get a coefficient of 0: {list}"))
+}
+
+fn subtract(left: &[f64], right: &[f64]) -> Vec<f64> {
+    left.iter().zip(right).map(|(a, b)| a - b).collect()
 }
 
 /// Replaces each margin with the weighted gradient, and fills in the weighted losses and curvatures.
@@ -258,13 +317,51 @@ impl<L: RowLoss> MEstimator<L> {
             PredictionTask::Survival => (start[0], start[width + 1]) = (mean, ln(deviation.max(0.1))),
             _ => {}
         }
+        let is_cheap = self.schema.count_inputs() <= 256 || (state.rows + width as f64) * (width * width) as f64 <= 1e9;
+        let is_newton = self.is_newton.unwrap_or(is_cheap && !is_too_wide(width));
+        let is_hinge = L::TASK == PredictionTask::Binary && self.loss.shape() == LossShape::Kinked;
+        let is_large = state.rows >= (SAMPLE_RATIO * MIN_SAMPLE_ROWS * (width + 1)) as f64;
+        state.sampling = (is_newton && is_hinge && is_large).then_some(SamplingPhase::Sample(0));
+        self.reset_optimizer(state, start, is_newton);
+        Ok(())
+    }
+
+    fn reset_optimizer(&self, state: &mut EstimatorState, start: Vec<f64>, is_newton: bool) {
         let factors = || [0.0].into_iter().chain(state.scaling.penalty_factor.iter().copied()).chain([0.0]);
         let penalties =
             (factors().map(|f| self.l1 * f).collect(), factors().map(|f| state.scaling.l2 * state.unit * f * f).collect());
-        let is_cheap = self.schema.count_inputs() <= 256 || (state.rows + width as f64) * (width * width) as f64 <= 1e9;
-        let is_newton = self.is_newton.unwrap_or(is_cheap && !is_too_wide(width));
         state.optimizer = Some(PenalizedOptimizer::new(start, penalties, is_newton, self.stage_criteria(is_newton, 0)));
-        Ok(())
+    }
+
+    /// Like [`Self::advance_path`], but also moves from the sample to all rows. `is_rejected` is whether the last step failed.
+    fn advance(&self, state: &mut EstimatorState, is_rejected: bool) -> bool {
+        match state.sampling {
+            Some(SamplingPhase::Sample(passes)) => {
+                state.sampling = Some(SamplingPhase::Sample(passes + 1));
+                if self.advance_path(state) || passes >= MAX_SAMPLE_PASSES {
+                    self.discard_sample(state);
+                } else if let Some(optimizer) = &state.optimizer
+                    && state.smoothing < MIN_SAMPLE_SMOOTHING
+                {
+                    let start = optimizer.ask().to_vec();
+                    state.sampling = Some(SamplingPhase::Trial(subtract(&start, &state.previous)));
+                    self.reset_optimizer(state, start, /* is_newton */ true);
+                }
+            }
+            // Far from the path, a small smoothing needs more steps than all earlier stages together.
+            Some(SamplingPhase::Trial(_)) if is_rejected => self.discard_sample(state),
+            _ => return self.advance_path(state),
+        }
+        false
+    }
+
+    /// Returns to the start of the central path, on all rows.
+    fn discard_sample(&self, state: &mut EstimatorState) {
+        state.sampling = None;
+        state.smoothing = FIRST_SMOOTHING;
+        state.previous.clear();
+        state.solution.clear();
+        self.reset_optimizer(state, vec![0.0; self.schema.width() + 2], /* is_newton */ true);
     }
 
     fn stage_criteria(&self, is_newton: bool, iterations: u32) -> StoppingCriteria {
@@ -323,6 +420,11 @@ impl<L: RowLoss> MEstimator<L> {
             return false;
         }
         let point = if is_running { optimizer.ask() } else { optimizer.point() }.to_vec();
+        if let Some(SamplingPhase::Trial(step)) = &state.sampling {
+            // The sampling error of the previous solution must not be extrapolated.
+            state.previous = subtract(&point, step);
+            state.sampling = None;
+        }
         let previous = std::mem::replace(&mut state.previous, point.clone());
         let extrapolate = |factor: f64| -> Vec<f64> {
             // A coefficient that the L1 penalty has set to 0 stays there.
@@ -388,6 +490,7 @@ impl<L: RowLoss> SumAlgorithm for MEstimator<L> {
             solution: Vec::new(),
             converged: false,
             calibration: None,
+            sampling: None,
         })
     }
 
@@ -406,6 +509,7 @@ impl<L: RowLoss> SumAlgorithm for MEstimator<L> {
             unit: state.unit,
             parameter: if self.loss.shape() == LossShape::Scaled { exp(point[point.len() - 1]) } else { state.smoothing },
             standardization: optimizer.newton().map(|_| (scaling.center.clone(), scaling.factor.clone())),
+            is_sampled: matches!(state.sampling, Some(SamplingPhase::Sample(_))),
         }
     }
 
@@ -415,10 +519,13 @@ impl<L: RowLoss> SumAlgorithm for MEstimator<L> {
     }
 
     fn sum(&self, step: &EstimatorStep, rows: &TrainingRows<'_>, (): &()) -> Vec<f64> {
+        let shard_rows = rows.design.rows;
+        let is_sampled = matches!(step, EstimatorStep::Loss { is_sampled: true, .. });
+        let rows = &rows.head(if is_sampled { shard_rows.div_ceil(SAMPLE_RATIO) } else { shard_rows });
         let (count, targets) = (rows.design.rows, rows.roles.target);
         let offset = |row: usize| rows.roles.offset.map_or(0.0, |offsets| offsets[row]);
         let weigh = |function: &LinearFunction| -> Vec<f64> {
-            let factors = function.class_weight.unwrap_or([1.0; 2]);
+            let factors = function.class_weight.unwrap_or([1.0; 2]).map(|factor| factor * (shard_rows as f64 / count as f64));
             (0..count).map(|row| rows.weight(row) * factors[usize::from(targets[row] == 1.0)]).collect()
         };
         let mut sums = vec![0.0; 4];
@@ -434,18 +541,22 @@ impl<L: RowLoss> SumAlgorithm for MEstimator<L> {
                 }
             }
             EstimatorStep::Calibration(function, slope, smoothed) => {
-                let (margins, _) = compute_margins(self.simd, &self.schema, function, &rows.design);
-                for (row, weight) in weigh(function).into_iter().enumerate().filter(|(_, weight)| *weight > 0.0) {
-                    let (margin, target) = (margins[row] + offset(row), smoothed[usize::from(targets[row] == 1.0)]);
-                    let (logit, p) = (slope * margin, sigmoid(slope * margin));
-                    add_scaled(
-                        &mut sums,
-                        weight,
-                        &[log1pexp(logit) - target * logit, (p - target) * margin, p * (1.0 - p) * margin * margin],
-                    );
-                }
+                let (mut margins, _) = compute_margins(self.simd, &self.schema, function, &rows.design);
+                add_scaled(&mut margins, 1.0, rows.roles.offset.unwrap_or_default());
+                let mut losses = vec![0.0; count];
+                let mut curvatures = vec![0.0; count];
+                self.simd.run(LossKernel {
+                    loss: &CalibrationLoss(*smoothed),
+                    parameter: *slope,
+                    targets,
+                    weights: &weigh(function),
+                    margins: &mut margins,
+                    losses: &mut losses,
+                    curvatures: &mut curvatures,
+                });
+                sums = [losses, margins, curvatures].map(|terms| sum_pairwise(&terms)).to_vec();
             }
-            EstimatorStep::Loss { function, origin, unit, parameter, standardization } => {
+            EstimatorStep::Loss { function, origin, unit, parameter, standardization, .. } => {
                 let (mut margins, shift) = compute_margins(self.simd, &self.schema, function, &rows.design);
                 add_scaled(&mut margins, 1.0 / unit, rows.roles.offset.unwrap_or_default());
                 let targets: Vec<f64> = targets.iter().map(|y| (y - origin) / unit).collect();
@@ -487,8 +598,10 @@ impl<L: RowLoss> SumAlgorithm for MEstimator<L> {
             }
             (Some(optimizer), None) => {
                 let (loss, (gradient, hessian)) = (sums[0] / weight, self.read_derivatives(&state.scaling, sums));
+                let trial = state.sampling.is_some().then(|| optimizer.ask().to_vec());
                 optimizer.tell(loss, gradient, hessian)?;
-                let is_final = self.advance_path(state);
+                let is_rejected = trial.is_some_and(|trial| trial != optimizer.point());
+                let is_final = self.advance(state, is_rejected);
                 let stopping = StoppingCriteria { max_iterations: 30, tolerance: 1e-7 };
                 state.calibration = (is_final && L::TASK == PredictionTask::Binary)
                     .then(|| PenalizedOptimizer::new(vec![0.0], (vec![0.0], vec![0.0]), true, stopping));
