@@ -152,6 +152,25 @@ class RowPreparation(Case):
             path.write_bytes(data[:-footer] + bytes(size - len(data)) + data[-footer:])
             self.check(JOIN, method, limit={"name": "lookup_bytes", "value": size, "at_most": 32 << 20})
 
+    def check_lookup_values(self, values, outcome, length="length(v)", **options):
+        """Looks up a column of values, in a file that is far smaller than they are."""
+        rows = pa.table({"k": np.arange(len(values)), "v": values})
+        pq.write_table(rows, self.create_table("small") / "0.parquet", compression="zstd", **options)
+        self.check(f"{JOIN} AND coalesce({length}, 0) + id >= 0", "in_place", after_count=outcome)
+
+    def test_mean_size_of_the_values_of_a_short_table(self):
+        self.write_parquet(LARGE_ROWS)
+        for extra, outcome in [(0, "in_place"), (1, "materialized")]:
+            self.check_lookup_values([None, "a" * (8192 + extra)], outcome)
+            self.check_lookup_values([[{"n": 1, "s": "a" * (2040 + extra)}] * 2], outcome, "cardinality(v)")
+
+    def test_total_size_of_compressed_strings_in_full_tier(self):
+        self.write_parquet(LARGE_ROWS)
+        for extra, outcome in [(0, "in_place"), (1, "materialized")]:
+            values = ["a" * 2048] * 16_383 + ["a" * (2048 + extra)]
+            self.check_lookup_values(values, outcome)
+            self.check_lookup_values(values, outcome, use_dictionary=False, row_group_size=1000)
+
     def test_columns_of_joined_tables(self):
         self.write_parquet(LARGE_ROWS)
         for columns, method in [(255, "in_place"), (256, "materialized")]:

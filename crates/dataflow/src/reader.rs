@@ -113,9 +113,9 @@ impl ShardReader {
         Arc::clone(&self.prepare.schema)
     }
 
-    /// Counts the rows of a load unit that pass the filter. Returns `None` if the query joins a table whose key is not unique.
+    /// Counts the rows of a load unit that pass the filter. Returns `None` if a joined table is not usable for lookups.
     pub async fn count_unit_rows(&self, unit: u32) -> Result<Option<u64>, DataError> {
-        if !self.prepare.has_unique_lookup_keys {
+        if !self.prepare.has_usable_lookups {
             return Ok(None);
         }
         let missing = || DataError::internal("reader", format!("load unit {unit} not found"));

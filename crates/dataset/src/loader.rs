@@ -90,8 +90,8 @@ pub struct CompiledPrepare {
     dictionaries: Vec<(usize, usize)>,
     /// The schema of the output.
     pub schema: SchemaRef,
-    /// Whether every small table that the query joins has at most one row for each key. The query fails otherwise.
-    pub has_unique_lookup_keys: bool,
+    /// Whether every small table is within the size limit, and has at most one row for each key. The query fails otherwise.
+    pub has_usable_lookups: bool,
 }
 
 impl CompiledPrepare {
@@ -112,7 +112,7 @@ impl CompiledPrepare {
             true => identity_query(dataset, &names, ids && is_materialized)?,
             false => compile_query(dataset, stores, &names).await?,
         };
-        let has_unique_lookup_keys = query.lookups_mut().all(|join| join.has_unique_keys());
+        let has_usable_lookups = query.lookups_mut().all(|join| join.has_unique_keys());
         let positions = types::index_by_name(&query.schema);
         let position = |name: &String| find_position(&positions, name);
         let ids = match (ids, is_materialized) {
@@ -126,7 +126,7 @@ impl CompiledPrepare {
         let table_types = source_types(dataset);
         let stored_columns = query.source_columns.iter().filter(|i| **i < table_types.len() - dataset.extras.partition_columns);
         let file_columns = stored_columns.map(|i| (*i, table_types[*i].clone())).unzip();
-        Ok(Self { query, file_columns, ids, output_indices, dictionaries: Vec::new(), schema, has_unique_lookup_keys })
+        Ok(Self { query, file_columns, ids, output_indices, dictionaries: Vec::new(), schema, has_usable_lookups })
     }
 
     /// Lets the string columns that the query only copies keep their Parquet dictionaries.

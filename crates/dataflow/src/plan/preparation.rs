@@ -11,8 +11,8 @@
 //! A job with ranking groups, output in another order than that of the files, Python or models in its query, or
 //! mini-batches from several shards is always materialized.
 //!
-//! Two conditions depend on the rows, so [`apply_counts`] checks them after the counting pass: the
-//! query must keep enough rows, and the keys of its lookups must be unique.
+//! Three conditions depend on the rows, so [`apply_counts`] checks them after the counting pass: the
+//! query must keep enough rows, the keys of its lookups must be unique, and their strings and lists must be small.
 //!
 //! **The method affects a model's bits. Changing a condition or a constant in this file needs a new numeric version.** So
 //! does changing what they measure: the size estimates, the load units of CSV, or the joins that the optimizer removes.
@@ -284,12 +284,13 @@ pub enum CountOutcome {
 }
 
 /// Completes the choice, given the number of rows that the query keeps of each load unit. A count is `None` if the key of
-/// a lookup is not unique. Also returns a line for the job's log.
+/// a lookup is not unique, or its values are too large. Also returns a line for the job's log.
 pub fn apply_counts(plan: &DatasetPlan, counts: Vec<Option<u64>>) -> (CountOutcome, String) {
     if let Some(fallback) = &plan.fallback
         && counts.contains(&None)
     {
-        return (CountOutcome::Query(Arc::clone(fallback)), "the rows are materialized: a lookup key is not unique".to_owned());
+        let log_line = "the rows are materialized: a lookup table has a repeated key or too large values";
+        return (CountOutcome::Query(Arc::clone(fallback)), log_line.to_owned());
     }
 
     let dataset = plan.dataset.clone().with_counts(counts.into_iter().map(Option::unwrap_or_default).collect());
@@ -333,9 +334,13 @@ pub fn summarize(plan: &DatasetPlan) -> PreparationSummary {
         let note = "the query is small, so it runs as one task if a task has enough memory".to_owned();
         ("materialized", query.single_task.is_some().then_some(note))
     } else if plan.fallback.is_some() {
-        let repeated_key = if plan.dataset.extras.lookup_tables.is_empty() { "" } else { "a lookup key is not unique, or " };
+        let unusable_lookup = if plan.dataset.extras.lookup_tables.is_empty() {
+            ""
+        } else {
+            "a lookup table has a repeated key or too large values, or "
+        };
         let note = format!(
-            "the rows are materialized if {repeated_key}the query keeps no rows or less than 1/{MAX_READ_AMPLIFICATION} of \
+            "the rows are materialized if {unusable_lookup}the query keeps no rows or less than 1/{MAX_READ_AMPLIFICATION} of \
              those in the load units with a match"
         );
         ("in_place", needs_count.then_some(note))
