@@ -3,8 +3,15 @@
 //! Unlike a vector or a set per group, it makes no small allocations, and appending causes no cache misses.
 
 use std::borrow::Cow;
+use std::hint::select_unpredictable;
 
 use arrow::buffer::BooleanBuffer;
+
+use crate::column_words::mix_word;
+
+/// The size of the hash table that removes the duplicates of small groups. It fits in the L1 cache.
+const SLOT_BITS: u32 = 12;
+const MAX_HASHED_VALUES: usize = 1 << (SLOT_BITS - 2);
 
 /// Values in arrival order, each with the index of its group.
 pub(crate) struct GroupLog<T> {
@@ -73,16 +80,35 @@ impl<T> GroupedValues<T> {
 impl GroupedValues<u64> {
     /// Keeps one copy of each value in each group.
     pub(crate) fn deduplicate(&mut self) {
+        // A slot has the position of a kept value plus one. Positions in earlier groups count as empty.
+        let mut slots = [0_u32; 1 << SLOT_BITS];
+        let values = self.values.as_mut_slice();
         let mut start = 0;
-        let mut kept = 0;
+        let mut kept = 0_usize;
         for offset in &mut self.offsets[1..] {
             let end = *offset as usize;
-            self.values[start..end].sort_unstable();
-            let mut previous = None;
-            for position in start..end {
-                let value = self.values[position];
-                self.values[kept] = value;
-                kept += usize::from(previous.replace(value) != Some(value));
+            if end - start <= MAX_HASHED_VALUES {
+                let first = kept as u32;
+                for position in start..end {
+                    let value = values[position];
+                    values[kept] = value;
+                    let mut index = (mix_word(0, value) >> (64 - SLOT_BITS)) as usize;
+                    // At an empty slot, a new value finds itself.
+                    let resolve = |slot: u32| select_unpredictable(slot > first, slot, kept as u32 + 1);
+                    while values[resolve(slots[index]) as usize - 1] != value {
+                        index = (index + 1) % slots.len();
+                    }
+                    slots[index] = resolve(slots[index]);
+                    kept = kept.max(slots[index] as usize);
+                }
+            } else {
+                values[start..end].sort_unstable();
+                let mut previous = None;
+                for position in start..end {
+                    let value = values[position];
+                    values[kept] = value;
+                    kept += usize::from(previous.replace(value) != Some(value));
+                }
             }
             *offset = kept as u32;
             start = end;

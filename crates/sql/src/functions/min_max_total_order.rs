@@ -148,16 +148,19 @@ impl FloatKeyCodec {
 }
 
 /// Converts a float to an integer key that sorts in IEEE 754 total order.
+#[inline]
 pub(crate) fn to_sort_key(x: f64) -> i64 {
     flip64(x.to_bits() as i64)
 }
 
 /// Converts a key from [`to_sort_key`] back to the float.
+#[inline]
 pub(crate) fn from_sort_key(key: i64) -> f64 {
     f64::from_bits(flip64(key) as u64)
 }
 
 /// Maps the bits of a float to an integer that sorts in IEEE 754 `totalOrder`. The mapping is its own inverse.
+#[inline]
 fn flip64(bits: i64) -> i64 {
     // For a negative float, invert all bits except the sign, so that larger magnitudes sort lower.
     bits ^ (((bits >> 63) as u64) >> 1) as i64

@@ -89,7 +89,7 @@ impl AggregateUDFImpl for PercentileCont {
 pub(crate) struct PercentileCall {
     /// The requested percentile, between 0 and 1.
     fraction: f64,
-    descending: bool,
+    pub(crate) descending: bool,
     distinct: bool,
     /// The float type of both the values and the result.
     data_type: DataType,
@@ -149,7 +149,7 @@ fn non_null_f64s(values: &ArrayRef) -> Result<Vec<f64>> {
 /// Collects the values of one group or window frame.
 #[derive(Debug)]
 pub(crate) struct PercentileAccumulator {
-    call: PercentileCall,
+    pub(crate) call: PercentileCall,
     values: Vec<f64>,
 }
 

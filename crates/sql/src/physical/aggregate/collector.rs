@@ -1,6 +1,6 @@
 //! Value collection for DISTINCT aggregates, quantiles and hypothesis tests, whose partial state is a list of values.
 //!
-//! The values of all groups share one [`GroupLog`]. Duplicates are removed by sorting each group, and the function's own
+//! The values of all groups share one [`GroupLog`]. Duplicates are removed within each group, and the function's own
 //! accumulator, without DISTINCT, only sees finished lists.
 
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFuncti
 use sheaf_spark::sort_keys::normalize_floats;
 
 use super::group_keys::GroupKeys;
+use super::quantiles::select_quantiles;
 use crate::column_words::{fits_word, from_words, to_words};
 use crate::functions::aggregates::filter_mask;
 use crate::functions::hypothesis_tests::HypothesisTest;
@@ -106,7 +107,7 @@ pub(super) fn flatten_lists(lists: &ListArray) -> ArrayRef {
 
 /// Returns the group of each element, given that of each list.
 fn repeat_groups(groups: &[usize], lists: &ListArray) -> Vec<usize> {
-    let mut repeated = Vec::new();
+    let mut repeated = Vec::with_capacity(lists.offsets().lengths().sum());
     groups.iter().zip(lists.offsets().lengths()).for_each(|(group, length)| repeated.extend(std::iter::repeat_n(*group, length)));
     repeated
 }
@@ -236,6 +237,9 @@ impl ValueCollector {
             return Ok(Arc::new(Int64Array::from_iter_values(self.drain(group_count).lengths().map(|length| length as i64))));
         }
         let call = self.call.clone();
+        if matches!(call.reduction, Reduction::Median | Reduction::Percentile) && call.argument_type == DataType::Float64 {
+            return Ok(Arc::new(select_quantiles(self.drain(group_count), call.plain.create_accumulator()?.as_ref())));
+        }
         let lists = self.into_lists(group_count)?;
         let evaluate = |start: usize| call.evaluate_lists(lists.slice(start, EVALUATED_GROUPS.min(group_count - start)));
         concat_arrays((0..group_count).step_by(EVALUATED_GROUPS).map(evaluate).collect::<Result<_>>()?)

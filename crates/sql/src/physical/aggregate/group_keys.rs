@@ -20,7 +20,7 @@ use crate::column_words::{fits_word, mix_word, to_words};
 /// The number of batches that are looked up directly after one with few repeated rows.
 const DIRECT_BATCHES: usize = 32;
 
-pub(super) struct GroupKeys {
+pub(crate) struct GroupKeys {
     fields: Fields,
     table: KeyTable,
 }
@@ -36,7 +36,7 @@ enum KeyTable {
 }
 
 impl GroupKeys {
-    pub(super) fn try_new(fields: Fields) -> Result<Self> {
+    pub(crate) fn try_new(fields: Fields) -> Result<Self> {
         let table = match IntegerKeys::try_new(&fields) {
             Some(keys) => KeyTable::Integers(keys),
             None if fields.is_empty() => KeyTable::Global,
@@ -49,11 +49,11 @@ impl GroupKeys {
     }
 
     /// Returns the group index of each row. A string column may be given as views.
-    pub(super) fn intern(&mut self, columns: &[ArrayRef], row_count: usize) -> Result<Vec<usize>> {
-        let mut groups = Vec::with_capacity(row_count);
+    pub(crate) fn intern(&mut self, columns: &[ArrayRef], row_count: usize) -> Result<Vec<usize>> {
+        let mut groups = Vec::new();
         match &mut self.table {
             KeyTable::Global => groups.resize(row_count, 0),
-            KeyTable::Integers(keys) => keys.intern(&cast_columns(columns, &self.fields)?, &mut groups),
+            KeyTable::Integers(keys) => groups = keys.intern(&cast_columns(columns, &self.fields)?),
             KeyTable::General { values, direct_batches } => {
                 if *direct_batches == 0
                     && let Some(words) = split_into_words(columns)?
@@ -71,7 +71,7 @@ impl GroupKeys {
         Ok(groups)
     }
 
-    pub(super) fn group_count(&self) -> usize {
+    pub(crate) fn group_count(&self) -> usize {
         match &self.table {
             KeyTable::Global => 1,
             KeyTable::Integers(keys) => keys.group_count,
@@ -79,7 +79,7 @@ impl GroupKeys {
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         match &self.table {
             KeyTable::Global => 0,
             KeyTable::Integers(keys) => keys.memory_bytes(),

@@ -10,6 +10,7 @@ use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType, Fields};
 use datafusion::common::Result;
 
+use super::dense_keys::DenseKeys;
 use crate::column_words::{fits_word, from_words, mix_word, to_words};
 
 const CHUNK_ROWS: usize = 128;
@@ -17,9 +18,12 @@ const CHUNK_ROWS: usize = 128;
 const CACHED_SLOTS: usize = 1 << 15;
 const HASH_MASK: u64 = u64::MAX << 32;
 
+#[derive(Default)]
 pub(super) struct IntegerKeys {
     /// Zero, or the upper half of a hash together with the group's index plus one. At most half are in use.
     slots: Vec<u64>,
+    /// Replaces the slots while it covers all keys.
+    dense: DenseKeys,
     /// The words of each group: one per column, and once a null has been seen, a bitmap of the null columns.
     words: Vec<u64>,
     key_words: usize,
@@ -31,15 +35,27 @@ impl IntegerKeys {
     pub(super) fn try_new(fields: &Fields) -> Option<Self> {
         let is_integer = |data_type: &DataType| fits_word(data_type) && !data_type.is_floating();
         let is_supported = (1..=64).contains(&fields.len()) && fields.iter().all(|field| is_integer(field.data_type()));
-        is_supported.then(|| Self { slots: vec![0; 16 * CHUNK_ROWS], words: Vec::new(), key_words: fields.len(), group_count: 0 })
+        is_supported.then(|| Self { key_words: fields.len(), ..Self::default() })
     }
 
-    /// Appends the group index of each row to `groups`.
-    pub(super) fn intern(&mut self, columns: &[ArrayRef], groups: &mut Vec<usize>) {
+    /// Returns the group index of each row.
+    pub(super) fn intern(&mut self, columns: &[ArrayRef]) -> Vec<usize> {
         if self.key_words == columns.len() && columns.iter().any(|column| column.null_count() > 0) {
             self.words = self.words.chunks(self.key_words).flat_map(|key| key.iter().copied().chain([0])).collect();
             self.key_words += 1;
+            self.dense = DenseKeys::default();
         }
+        if self.key_words == 1 {
+            let keys = to_words(&columns[0]);
+            if !self.dense.try_cover(&keys, &self.words) {
+                return self.intern_by_hash(&keys);
+            }
+            self.slots = Vec::new();
+            let groups = self.dense.intern(&keys, &mut self.words);
+            self.group_count = self.words.len();
+            return groups;
+        }
+
         let mut keys = vec![0; columns[0].len() * self.key_words];
         for (index, column) in columns.iter().enumerate() {
             keys.chunks_exact_mut(self.key_words).zip(to_words(column).iter()).for_each(|(key, word)| key[index] = *word);
@@ -49,18 +65,30 @@ impl IntegerKeys {
                 keys[row * self.key_words + columns.len()] |= 1 << index;
             }
         }
+        self.intern_by_hash(&keys)
+    }
 
+    fn intern_by_hash(&mut self, keys: &[u64]) -> Vec<usize> {
+        if self.slots.is_empty() {
+            self.slots = vec![0; 16 * CHUNK_ROWS];
+            self.group_count = 0;
+            // Inserting the existing keys in order gives them the same indices.
+            let existing = std::mem::take(&mut self.words);
+            self.intern_by_hash(&existing);
+        }
+        let mut groups = Vec::with_capacity(keys.len() / self.key_words);
         for chunk in keys.chunks(CHUNK_ROWS * self.key_words) {
             if 2 * (self.group_count + CHUNK_ROWS) > self.slots.len() {
                 self.grow();
             }
             // Constant widths remove the inner loops.
             match self.key_words {
-                1 => self.intern_chunk(chunk, 1, groups),
-                2 => self.intern_chunk(chunk, 2, groups),
-                width => self.intern_chunk(chunk, width, groups),
+                1 => self.intern_chunk(chunk, 1, &mut groups),
+                2 => self.intern_chunk(chunk, 2, &mut groups),
+                width => self.intern_chunk(chunk, width, &mut groups),
             }
         }
+        groups
     }
 
     #[inline(always)]
@@ -117,6 +145,6 @@ impl IntegerKeys {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        (self.slots.len() + self.words.capacity()) * size_of::<u64>()
+        (self.slots.len() + self.words.capacity()) * size_of::<u64>() + self.dense.memory_bytes()
     }
 }

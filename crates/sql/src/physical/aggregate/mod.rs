@@ -6,10 +6,12 @@
 mod aggregator;
 mod collector;
 mod decimal_arithmetic;
-mod group_keys;
+mod dense_keys;
+pub(super) mod group_keys;
 mod integer_keys;
 mod large_group;
 mod partitions;
+mod quantiles;
 mod spec;
 mod splitting;
 mod string_views;
