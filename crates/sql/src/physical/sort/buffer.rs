@@ -61,7 +61,7 @@ pub(crate) struct RowBuffer {
     pub(crate) memory: MemoryReservation,
     pub(crate) rows: usize,
     pub(crate) bytes: usize,
-    batches: Vec<RecordBatch>,
+    pub(crate) batches: Vec<RecordBatch>,
 }
 
 impl RowBuffer {

@@ -4,6 +4,7 @@
 //! change the rank of any top row. A *partial* operator therefore drops such rows before the shuffle, and the window ranks the
 //! rest. For `row_number() = 1`, a *final* operator with a hash table replaces the window and its sort.
 
+mod candidates;
 mod exec;
 mod reducer;
 mod rule;

@@ -96,18 +96,19 @@ impl Reducer {
                 continue;
             }
 
-            let top_rows = self.spec.select(self.buffer.take()?)?;
+            let buffered_rows = self.buffer.rows;
+            let top_rows = self.spec.select(&mut self.buffer)?;
             if (is_full || read_rows >= PROBE_ROWS) && 100 * top_rows.indices.len() > MAX_KEPT_PERCENT * read_rows {
                 self.rows_to_pass = PASS_FACTOR * read_rows;
             }
-            if self.rows_to_pass > 0 || (is_full && keeps_most_rows(&top_rows)) {
+            if self.rows_to_pass > 0 || (is_full && 2 * top_rows.indices.len() > buffered_rows) {
                 self.input = Some(input);
                 return Ok(top_rows);
             }
             self.keep(top_rows)?;
             max_bytes = MIN_REDUCED_BYTES.max(GROWTH_FACTOR * self.buffer.bytes);
         }
-        self.spec.select(self.buffer.take()?)
+        self.spec.select(&mut self.buffer)
     }
 
     /// Returns the top rows of all input, or no rows if it had to be spilled.
@@ -116,15 +117,16 @@ impl Reducer {
             if self.buffer.push(batch) {
                 continue;
             }
-            let top_rows = self.spec.select(self.buffer.take()?)?;
-            let is_crowded = keeps_most_rows(&top_rows);
+            let buffered_rows = self.buffer.rows;
+            let top_rows = self.spec.select(&mut self.buffer)?;
+            let is_crowded = 2 * top_rows.indices.len() > buffered_rows;
             let has_room = self.keep(top_rows)?;
             if (is_crowded || !has_room) && level < MAX_LEVEL {
                 self.spill(input, level + 1).await?;
                 break;
             }
         }
-        self.spec.select(self.buffer.take()?)
+        self.spec.select(&mut self.buffer)
     }
 
     /// Puts the top rows back into the buffer, and returns whether there is room for more.
@@ -169,8 +171,4 @@ impl Reducer {
         }
         Ok(())
     }
-}
-
-fn keeps_most_rows(top_rows: &Selection) -> bool {
-    2 * top_rows.indices.len() > top_rows.rows.num_rows()
 }

@@ -5,7 +5,8 @@ use datafusion::common::Result;
 use datafusion::common::hash_utils::{RandomState, create_hashes};
 use serde::{Deserialize, Serialize};
 
-use crate::physical::sort::buffer::Selection;
+use super::candidates::keep_candidates;
+use crate::physical::sort::buffer::{RowBuffer, Selection};
 use crate::physical::sort::keys::{KeyColumn, RowComparator, SortKey, key_columns};
 use crate::physical::sort::permutation::Permutation;
 
@@ -55,8 +56,18 @@ impl TopRowsSpec {
         Ok(hashes)
     }
 
-    /// Returns the top rows, in their original order.
-    pub(super) fn select(&self, rows: RecordBatch) -> Result<Selection> {
+    /// Empties the buffer, and returns its top rows in their original order.
+    pub(super) fn select(&self, buffer: &mut RowBuffer) -> Result<Selection> {
+        // The memory that is reserved for a copy of the rows is still free.
+        let group_count = match self.order_by.first().filter(|_| self.limit == 1) {
+            Some(order) => keep_candidates(&mut buffer.batches, &self.partition_by, order, buffer.bytes / 2)?,
+            None => None,
+        };
+        let rows = buffer.take()?;
+        if group_count == Some(rows.num_rows()) {
+            return Ok(Selection { indices: UInt32Array::from_iter_values(0..rows.num_rows() as u32), rows });
+        }
+
         let keys = key_columns(&self.partition_by, &rows)?;
         let order = key_columns(&self.order_by, &rows)?;
         let mut is_kept = BooleanBufferBuilder::new(rows.num_rows());
