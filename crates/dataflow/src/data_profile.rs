@@ -11,9 +11,9 @@ mod nested_columns;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::concat_batches;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Int64Type, SchemaRef};
 use futures::{StreamExt, stream};
 use serde::Serialize;
 use serde_json::json;
@@ -29,9 +29,11 @@ use sheaf_numeric::association::AssociationStatistics;
 use sheaf_numeric::hash::ValueHasher;
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger, merge_optional};
 use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_sql::sql::select_all_sql;
 use sheaf_statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler, ProfileValue};
 use sheaf_statistics::target_association::TargetAssociationOutput;
 use sheaf_storage::error::DataError;
+use sheaf_table_spec::JobSql;
 
 use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::FeatureType;
@@ -198,6 +200,17 @@ impl DataProfiler<'_> {
 
         let mut rows = 0;
         let mut row_hashes = RowHashes::new();
+        // Parquet footers have the count, so nothing needs to be decoded.
+        if let ([table], None, false) = (&self.job.tables[..], &self.job.prepare, options.duplicates) {
+            drop(reader);
+            let sql = format!("SELECT count(*) AS n FROM ({}) t", select_all_sql(&table.name));
+            let job = self.job.expand_sql()?;
+            let mut counts = self.runner.prepared_rows(JobSql { prepare: Some(&sql), ..job.sql() }, self.now_ns, None).await?;
+            while let Some(batch) = counts.next().await? {
+                rows += batch.column(0).as_primitive::<Int64Type>().values().iter().sum::<i64>() as u64;
+            }
+            return Ok((rows, schema, row_hashes));
+        }
         while let Some(batch) = reader.next().await? {
             rows += batch.num_rows() as u64;
             if options.duplicates {
