@@ -23,7 +23,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use object_store::path::Path;
 use object_store::{
-    GetOptions, GetRange, GetResultPayload, OBJECT_STORE_COALESCE_DEFAULT, ObjectMeta, ObjectStore, ObjectStoreExt,
+    GetOptions, GetRange, GetResult, GetResultPayload, OBJECT_STORE_COALESCE_DEFAULT, ObjectMeta, ObjectStore, ObjectStoreExt,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -159,6 +159,22 @@ fn read_range(mut file: &File, range: &Range<u64>) -> io::Result<Bytes> {
         true => Ok(bytes.into()),
         false => Err(io::ErrorKind::UnexpectedEof.into()),
     }
+}
+
+/// Returns a small range of a local file if it is in the page cache, which takes less time than waking a thread to read it.
+#[cfg(target_os = "linux")]
+fn read_without_blocking(result: &GetResult) -> Option<Bytes> {
+    use rustix::io::{ReadWriteFlags, preadv2};
+    let GetResultPayload::File(file, _) = &result.payload else { return None };
+    let length = Some(result.range.end - result.range.start).filter(|length| *length <= MAX_SMALL_FILE_BYTES)?;
+    let mut bytes = vec![0; length as usize];
+    let count = preadv2(file, &mut [io::IoSliceMut::new(&mut bytes)], result.range.start, ReadWriteFlags::NOWAIT).ok()?;
+    (count == bytes.len()).then(|| bytes.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_without_blocking(_: &GetResult) -> Option<Bytes> {
+    None
 }
 
 /// An open pinned file.
@@ -368,7 +384,12 @@ impl PinnedObject {
         let options = GetOptions { range: Some(GetRange::Bounded(range)), ..self.preconditions() };
         let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.to_data_error(e))?;
         self.check_version(result.meta.size, result.meta.e_tag.as_deref())?;
-        let bytes = result.bytes().await.map_err(|e| self.to_data_error(e))?;
+        // A task that reads many cached files must still yield.
+        tokio::task::coop::consume_budget().await;
+        let bytes = match read_without_blocking(&result) {
+            Some(bytes) => bytes,
+            None => result.bytes().await.map_err(|e| self.to_data_error(e))?,
+        };
         self.bytes_read.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         match bytes.len() as u64 == expected_length {
             true => Ok(bytes),

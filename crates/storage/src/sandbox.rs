@@ -85,7 +85,21 @@ fn permission_denied(location: &Path) -> Error {
 
 pub(crate) fn local_path(location: &Path) -> Result<PathBuf> {
     static FILE_SYSTEM: LazyLock<LocalFileSystem> = LazyLock::new(LocalFileSystem::new);
+    if is_plain_path(location.as_ref()) {
+        return Ok(["/", location.as_ref()].concat().into());
+    }
     FILE_SYSTEM.path_to_filesystem(location)
+}
+
+/// The inverse of [`local_path`], for a canonical path.
+pub(crate) fn store_path(path: &FsPath) -> Result<Path, object_store::path::Error> {
+    path.to_str().filter(|text| is_plain_path(text)).map_or_else(|| Path::from_absolute_path(path), Path::parse)
+}
+
+/// Returns whether a path is the same as part of a URL. `object_store` converts every path to a URL and back, which takes
+/// longer than opening the file.
+fn is_plain_path(path: &str) -> bool {
+    !path.is_empty() && path.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'.' | b'-' | b'_' | b'='))
 }
 
 /// Returns the metadata that `LocalFileSystem` reports for a regular file, or `None` for anything else.
@@ -346,6 +360,15 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
+
+    #[test]
+    fn paths_are_converted_as_by_object_store() {
+        for text in ["/", "/a", "/a/day=1/.b_c-d..csv", "/a b/%2F", "/a/b#1", "/é/c:"] {
+            let location = store_path(FsPath::new(text)).unwrap();
+            assert_eq!(location, Path::from_absolute_path(text).unwrap());
+            assert_eq!(local_path(&location).ok(), LocalFileSystem::new().path_to_filesystem(&location).ok(), "{text}");
+        }
+    }
 
     #[test]
     fn concurrently_created_and_deleted_path_stays_allowed() {

@@ -284,7 +284,7 @@ impl StoreRegistry {
             return self.resolve_remote(location);
         }
         let local_path = self.resolve_local_path(location)?;
-        let path = Path::from_absolute_path(&local_path).map_err(|e| DataError::denied(location, e.to_string()))?;
+        let path = sandbox::store_path(&local_path).map_err(|e| DataError::denied(location, e.to_string()))?;
         Ok((self.apply_fence(&self.inner.local), path))
     }
 
@@ -550,6 +550,9 @@ impl StoreRegistry {
 fn reject_unsafe_characters(location: &str) -> Result<(), DataError> {
     if location.chars().any(char::is_control) {
         return Err(DataError::denied(location.escape_default().to_string(), "control characters are not allowed"));
+    }
+    if !location.contains('%') {
+        return Ok(());
     }
     // A partition directory may contain an escaped `/` as part of its value. That is allowed only if unescaping it
     // cannot cause path traversal.
