@@ -127,6 +127,19 @@ class MixedTables(Case):
                 path.write_text("".join(json.dumps(row, default=spell).replace(".0", "") + "\n" for row in rows))
         return written
 
+    def test_runs_of_files_with_nearly_equal_footers_keep_their_own_schemas(self):
+        # The first three differ only at the end of the Parquet schema. The last two differ only in the Arrow schema.
+        kinds = [("a", pa.int32()), ("b", pa.int32()), ("b", pa.uint32()), ("c", pa.int64()), ("c", pa.duration("s"))]
+        for number, (name, kind) in enumerate(kinds):
+            value = 2**32 - 1 if kind == pa.uint32() else -1
+            for part in range(6):
+                rows = pa.table({name: pa.array([value] * (1 + part // 4), kind)})
+                path = self.place(f"{'hints' if name == 'c' else 'names'}/{number}{part}.parquet")
+                pq.write_table(rows, path, store_schema=name == "c")
+        sums = self.query("names", "SELECT sum(a) a, sum(b) b FROM t")
+        self.assertEqual(sums.to_pylist(), [{"a": -8, "b": 8 * (2**32 - 2)}])
+        self.assertIn("duration", self.messages("hints", code=1))
+
     def test_pruning_changes_no_value(self):
         select = f"SELECT {', '.join(COLUMNS)} FROM t"
         for kind in ["parquet", "csv", "jsonl", "delta"]:

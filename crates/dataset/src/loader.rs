@@ -324,6 +324,13 @@ struct OpenFiles {
     small_files: VecDeque<u32>,
 }
 
+impl OpenFiles {
+    fn close(&mut self, index: u32) {
+        self.by_index.remove(&index);
+        self.small_files.retain(|other| *other != index);
+    }
+}
+
 impl UnitLoader {
     /// Creates a loader for the files of a dataset.
     pub fn new(dataset: impl Into<StageDataset>, stores: StoreRegistry) -> Self {
@@ -378,6 +385,10 @@ impl UnitLoader {
             SourceRows::Parsed { columns, rows: rows.start as usize..rows.end as usize }
         } else {
             let (file, group) = self.open_unit(&unit).await?;
+            // The next file then reuses this one's memory while it is in the CPU cache.
+            if pinned.is_small() && !is_remote(&pinned.location) && unit.group as usize + 1 == file.metadata().num_row_groups() {
+                self.open_files().close(unit.file);
+            }
             let dictionaries: Vec<usize> = query.dictionaries.iter().map(|(_, input)| query.source_columns()[*input]).collect();
             SourceRows::RowGroup(Box::new(file.fetch(group, rows.clone(), columns, &dictionaries).await?))
         };

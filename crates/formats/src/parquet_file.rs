@@ -12,6 +12,7 @@ mod large_footer;
 mod rebase;
 mod run_length;
 mod segments;
+mod shared_schema;
 mod summary;
 mod unmarked_text;
 
@@ -80,15 +81,13 @@ impl ParquetFile {
 
     /// Like [`ParquetFile::open`], for a pinned file that is already open.
     pub(crate) async fn from_object(object: PinnedObject) -> Result<Self, DataError> {
-        let pinned = object.file().clone();
-        let file = &pinned;
-        let mut reader = ObjectReader(object.clone());
-        let options = ArrowReaderOptions::new();
+        let load = async { shared_schema::add_arrow_schema(Arc::new(footer::load(&object).await?)) };
         // The file is untrusted input, so a panic in the decoder is reported as a corrupt file and does not end the
         // process.
-        let load = std::panic::AssertUnwindSafe(ArrowReaderMetadata::load_async(&mut reader, options)).catch_unwind();
-        let footer = load.await.map_err(|_| corrupt_file_error(file, "the footer cannot be decoded"))?;
-        Self::from_footer(object, footer.map_err(|e| read_error(file, e))?)
+        let footer = std::panic::AssertUnwindSafe(load.boxed()).catch_unwind().await;
+        let footer = footer.map_err(|_| corrupt_file_error(object.file(), "the footer cannot be decoded"))?;
+        let footer = footer.map_err(|e| read_error(object.file(), e))?;
+        Self::from_footer(object, footer)
     }
 
     /// Checks a decoded footer, and determines the types of the columns.
@@ -113,7 +112,8 @@ impl ParquetFile {
 
     /// Returns the column names, with a numeric suffix added to duplicates.
     pub(crate) fn unique_column_names(&self) -> Vec<String> {
-        types::deduplicate_names(&self.schema().fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>())
+        let names: Vec<String> = self.schema().fields().iter().map(|field| field.name().clone()).collect();
+        if self.is_retyped { types::deduplicate_names(&names) } else { names }
     }
 
     /// Returns the name of the type that a column has in SQL.
@@ -321,6 +321,11 @@ impl ParquetFile {
 pub(crate) fn find_leaves(footer: &ParquetMetaData, column: usize) -> Range<usize> {
     let schema = footer.file_metadata().schema_descr();
     let first_leaf = |root: usize| {
+        // Without nested columns, each leaf has the index of its column.
+        let is_at_root = |leaf: usize| leaf < schema.num_columns() && schema.get_column_root_idx(leaf) == leaf;
+        if is_at_root(root) && root.checked_sub(1).is_none_or(is_at_root) {
+            return root;
+        }
         let (mut low, mut high) = (0, schema.num_columns());
         while low < high {
             let middle = low.midpoint(high);

@@ -124,7 +124,8 @@ pub fn spark_vector() -> DataType {
 }
 
 fn is_spark_vector(data_type: &DataType) -> bool {
-    let (DataType::Struct(fields), DataType::Struct(expected)) = (data_type, spark_vector()) else { return false };
+    let DataType::Struct(fields) = data_type else { return false };
+    let DataType::Struct(expected) = spark_vector() else { return false };
     let same_type = |(a, b): (&Arc<Field>, &Arc<Field>)| match (a.data_type(), b.data_type()) {
         (DataType::List(a), DataType::List(b)) => a.data_type() == b.data_type(),
         (a, b) => a == b,

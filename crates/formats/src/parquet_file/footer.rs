@@ -11,10 +11,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parquet::arrow::async_reader::MetadataFetch;
 use parquet::errors::{ParquetError, Result};
-use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::FOOTER_SIZE;
+use parquet::file::metadata::{FooterTail, PageIndexPolicy, ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader};
 use sheaf_storage::pin::PinnedObject;
 use sheaf_storage::stores::metadata_cache::{ContentKey, EncodedFooter};
 
+use super::shared_schema::find_parquet_schema;
 use super::to_parquet_error;
 
 /// The number of bytes read from the end of a file in the first request, which usually includes the whole footer.
@@ -47,6 +49,13 @@ impl MetadataFetch for FooterSource<'_> {
     }
 }
 
+/// Returns the encoded footer of a file, if it is small and has been read. The decoder reports an invalid one.
+fn find_small_footer(available: &EncodedFooter, size: u64) -> Option<Bytes> {
+    let end = size.checked_sub(FOOTER_SIZE as u64)?;
+    let length = FooterTail::try_from(&available.find(&(end..size))?[..]).ok()?.metadata_length() as u64;
+    available.find(&(end.checked_sub(length)?..end)).filter(|_| length <= FOOTER_PREFETCH_BYTES)
+}
+
 /// Returns the decoded footer, with the offset index if the file has one.
 pub(super) async fn load(object: &PinnedObject) -> Result<ParquetMetaData> {
     let size = object.file().size;
@@ -60,7 +69,9 @@ pub(super) async fn load(object: &PinnedObject) -> Result<ParquetMetaData> {
     };
     let mut requested = EncodedFooter::default();
     let source = FooterSource { object, available: &available, requested: &mut requested };
-    let reader = ParquetMetaDataReader::new().with_offset_index_policy(PageIndexPolicy::Optional);
+    let schema = find_small_footer(&available, size).and_then(|encoded| find_parquet_schema(&encoded));
+    let options = schema.map(|schema| ParquetMetaDataOptions::new().with_schema(schema));
+    let reader = ParquetMetaDataReader::new().with_metadata_options(options).with_offset_index_policy(PageIndexPolicy::Optional);
     let footer = reader.load_and_finish(source, size).await?;
     if let Some((cache, key)) = cache {
         // Copy the bytes, because a slice would keep the whole prefetched range in memory.
