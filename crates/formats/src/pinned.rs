@@ -67,7 +67,9 @@ pub fn pinned_object_meta(stores: &StoreRegistry, file: &PinnedFile) -> std::res
 /// Formats a pin as `SIZE.TIME.TAG`. `TAG` is `t` followed by the ETag in hexadecimal, or `n` if there is no ETag. If
 /// the file must be decoded, its decoding follows after another dot.
 fn format_pin(file: &PinnedFile) -> String {
-    let hex = |tag: &String| tag.bytes().map(|b| format!("{b:02x}")).collect::<String>();
+    let hex = |tag: &String| {
+        tag.bytes().flat_map(|b| [b >> 4, b & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect::<String>()
+    };
     let tag = file.etag.as_ref().map_or_else(|| "n".to_owned(), |tag| format!("t{}", hex(tag)));
     let decoding = file.decoding.as_ref().map_or_else(String::new, |decoding| format!(".{decoding}"));
     format!("{}.{}.{tag}{decoding}", file.size, file.modified_ns)

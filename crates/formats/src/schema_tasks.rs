@@ -42,7 +42,7 @@ pub(crate) use ranges::{FilePass, FileTask, RangeSummary, RangeTask, read_partia
 
 /// Identifies the encoding of tasks and summaries. A worker with a different value gets no tasks. Increase the number
 /// after the slash when a task, a summary or a rule of inference changes.
-pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/6");
+pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/7");
 
 /// Tables up to this size are read by the planning process, which is faster than a round trip to a worker.
 const MAX_LOCAL_BYTES: u64 = 2 << 20;

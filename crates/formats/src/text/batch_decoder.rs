@@ -66,7 +66,7 @@ impl CsvBatchDecoder {
     ) -> Result<Self, ArrowError> {
         Ok(Self {
             output_schema: Arc::new(file_schema.project(&projection)?),
-            columns: projection.iter().map(|_| ColumnBuilder::with_capacity(0, 0)).collect(),
+            columns: projection.iter().map(|_| ColumnBuilder::default()).collect(),
             next_record: usize::from(options.header),
             file_schema,
             projection,
@@ -141,7 +141,9 @@ impl CsvBatchDecoder {
             let records = self.index.records.get(self.next_record..).unwrap_or_default();
             let records = &records[..records.len().min(self.batch_rows - self.rows)];
             if !records.is_empty() {
-                self.scratch.resize(self.window.len() + COPY_BYTES, 0);
+                if self.scratch.len() < self.window.len() + COPY_BYTES {
+                    self.scratch = vec![0; (self.window.len() + COPY_BYTES).next_power_of_two()];
+                }
                 for (builder, column) in self.columns.iter_mut().zip(&self.projection) {
                     builder.append(&self.window, &self.index, records, *column, &mut self.scratch);
                 }
@@ -209,7 +211,8 @@ impl CsvBatchDecoder {
     }
 }
 
-/// The buffers of a string column.
+/// The buffers of a string column. The offsets are empty until there is a row.
+#[derive(Default)]
 struct ColumnBuilder {
     values: Vec<u8>,
     offsets: Vec<i32>,
@@ -217,16 +220,14 @@ struct ColumnBuilder {
 
 impl ColumnBuilder {
     fn with_capacity(rows: usize, bytes: usize) -> Self {
-        let mut offsets = Vec::with_capacity(rows + 1);
-        offsets.push(0);
-        Self { values: Vec::with_capacity(bytes), offsets }
+        Self { values: Vec::with_capacity(bytes), offsets: Vec::with_capacity(rows + 1) }
     }
 
     /// Appends one field of each record. `scratch` must be [`COPY_BYTES`] longer than `text`.
     fn append(&mut self, text: &[u8], index: &FieldIndex, records: &[u32], column: usize, scratch: &mut [u8]) {
         let (starts, quote) = (&index.field_starts[column..], index.quote);
-        let (base, first_offset, mut written) = (self.values.len(), self.offsets.len(), 0);
-        self.offsets.resize(first_offset + records.len(), 0);
+        let (base, first_offset, mut written) = (self.values.len(), self.offsets.len().max(1), 0);
+        self.offsets.extend((self.offsets.len()..first_offset + records.len()).map(|_| 0));
         for (offset, record) in self.offsets[first_offset..].iter_mut().zip(records) {
             let (mut start, mut end) = (starts[*record as usize] as usize, starts[*record as usize + 1] as usize - 1);
             let field_quote = quote.filter(|quote| text[start] == *quote);
@@ -248,7 +249,7 @@ impl ColumnBuilder {
     /// Returns the values, and reserves space for a similar batch unless this is the last one.
     fn take_array(&mut self, is_last: bool) -> ArrayRef {
         let (rows, bytes) = (self.offsets.len() - 1, self.values.len());
-        let next = if is_last { Self::with_capacity(0, 0) } else { Self::with_capacity(rows, bytes + bytes / 16) };
+        let next = if is_last { Self::default() } else { Self::with_capacity(rows, bytes + bytes / 16) };
         let Self { values, offsets } = std::mem::replace(self, next);
         let has_nulls = offsets.iter().zip(&offsets[1..]).fold(false, |found, (start, end)| found | (start == end));
         let nulls = has_nulls.then(|| NullBuffer::new(BooleanBuffer::collect_bool(rows, |row| offsets[row] != offsets[row + 1])));

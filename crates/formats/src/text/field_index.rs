@@ -44,8 +44,10 @@ impl FieldIndex {
         }
         let has_quotes = occurs(quote);
         self.records.clear();
-        self.field_starts.resize(self.field_starts.len().max(text.len() + BLOCK_BYTES), 0);
-        let starts = &mut self.field_starts[..];
+        if self.field_starts.is_empty() {
+            self.field_starts = vec![0; text.len() / 8 + 2 * BLOCK_BYTES];
+        }
+        let mut starts = &mut self.field_starts[..];
         let (blocks, tail) = text.as_chunks::<BLOCK_BYTES>();
         let mut last_block = [0; BLOCK_BYTES];
         last_block[..tail.len()].copy_from_slice(tail);
@@ -59,6 +61,11 @@ impl FieldIndex {
             if has_quotes {
                 separators = quoting.unquoted_separators(equal_mask(block, quote), separators, valid)?;
                 line_breaks &= separators;
+            }
+            // Room for a field at every byte would take longer to clear than a small file takes to index.
+            if starts.len() <= fields + BLOCK_BYTES {
+                self.field_starts.extend_from_within(..);
+                starts = &mut self.field_starts[..];
             }
             write_positions(&mut starts[fields + 1..], separators, (index * BLOCK_BYTES + 1) as u32);
             while line_breaks != 0 {

@@ -50,6 +50,9 @@ pub(super) fn read_header(head: &[u8], options: &CsvOptions) -> Result<ParsedHea
     if let ([name], true) = (&raw_names[..], options.lenient) {
         warnings.extend(dialect::single_column_warning(head, head.len() == HEAD_BYTES, options, name));
     }
+    if are_valid_names(&raw_names) {
+        return Ok(ParsedHeader { names: raw_names, warnings, multiline });
+    }
     let names = make_unique(&raw_names, options.lenient)?;
     warnings.extend(describe_renames(&raw_names, &names));
     Ok(ParsedHeader { names, warnings, multiline })
@@ -79,14 +82,15 @@ fn read_first_record(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result
     })
 }
 
+/// Returns whether no name is empty or repeated.
+fn are_valid_names(names: &[String]) -> bool {
+    let mut distinct_names = HashSet::with_capacity(names.len());
+    names.iter().all(|name| !name.is_empty() && distinct_names.insert(name))
+}
+
 /// Replaces an empty name by `column_N` and a repeated one by `NAME_N`, with the lowest `N` that gives an unused name.
 /// Unless `lenient` is set, such names are errors.
 pub(crate) fn make_unique(raw_names: &[String], lenient: bool) -> Result<Vec<String>, String> {
-    let mut distinct_names = HashSet::with_capacity(raw_names.len());
-    if raw_names.iter().all(|name| !name.is_empty() && distinct_names.insert(name)) {
-        return Ok(raw_names.to_vec());
-    }
-
     let mut used_names: HashSet<String> = raw_names.iter().cloned().collect();
     // The next suffix to try for each name that has occurred. No suffix is tried twice, which keeps the time linear.
     let mut suffixes: HashMap<&str, usize> = HashMap::new();

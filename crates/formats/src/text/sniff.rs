@@ -73,9 +73,9 @@ pub(crate) struct FileDialect {
     is_empty: bool,
     /// The header, if it is valid. An invalid header is reported later, by the pass over the records.
     header: Option<ParsedHeader>,
-    /// The header as parsed with single quotes, if `quote` is `None`. It is used if an earlier file needs single
-    /// quotes, which then apply to this file too.
-    single_quoted_header: Option<ParsedHeader>,
+    /// The header as parsed with single quotes, if `quote` is `None` and the text has quotes. It is used if an earlier
+    /// file needs single quotes, which then apply to this file too.
+    single_quoted_header: Option<Option<ParsedHeader>>,
 }
 
 #[async_trait]
@@ -102,11 +102,8 @@ impl SchemaTask for SniffTask {
             read_header(rewritten.as_deref().unwrap_or(text), &options).ok()
         };
         let header = read_header(quote);
-        let single_quoted_header = match quote {
-            Some(_) => None,
-            None if memchr::memchr2(b'"', b'\'', text).is_none() => header.clone(),
-            None => read_header(Some('\'')),
-        };
+        let depends_on_quote = quote.is_none() && memchr::memchr2(b'"', b'\'', text).is_some();
+        let single_quoted_header = depends_on_quote.then(|| read_header(Some('\'')));
         Ok(FileDialect {
             decoding: DetectedDecoding { compression, encoding, skip_lines: detected.skip },
             delimiter,
@@ -171,7 +168,7 @@ async fn sniff_files(
             return Err(DataError::input(&files[decodings.len()].location, format!("{message}; {SEPARATE_TABLES_HINT}")));
         }
         resolved_options.quote = resolved_options.quote.or(dialect.quote);
-        let header = if resolved_options.quote == dialect.quote { dialect.header } else { dialect.single_quoted_header };
+        let header = dialect.single_quoted_header.filter(|_| resolved_options.quote != dialect.quote).unwrap_or(dialect.header);
         header_index_by_file.push(header.map(|header| {
             let index = headers.iter().position(|existing| *existing == header).unwrap_or(headers.len());
             if index == headers.len() {

@@ -6,7 +6,8 @@ use super::literals::is_plain_float;
 /// Returns whether a value is a label that spreadsheets put in a totals row.
 pub(super) fn is_totals_label(value: &str) -> bool {
     const LABELS: [&str; 8] = ["total", "totals", "grand total", "sum", "summe", "gesamt", "totale", "totaal"];
-    LABELS.iter().any(|label| label.eq_ignore_ascii_case(value.trim().trim_end_matches(':')))
+    let word = value.trim().trim_end_matches(':');
+    LABELS.iter().any(|label| label.eq_ignore_ascii_case(word))
 }
 
 /// Returns whether a value is a number with a space as its thousands separator, as in `2 944`, or with a unit, as in

@@ -60,7 +60,7 @@ pub(super) fn is_plain_float(value: &str) -> bool {
 }
 
 pub(super) fn is_iso_date(value: &str) -> bool {
-    value.len() == 10 && chrono::NaiveDate::parse_from_str(value, "%Y-%m-%d").is_ok()
+    value.len() == 10 && !value.contains('.') && chrono::NaiveDate::parse_from_str(value, "%Y-%m-%d").is_ok()
 }
 
 /// Returns whether an ISO date or timestamp has a year outside the range of nanosecond timestamps.
@@ -70,5 +70,7 @@ pub(super) fn exceeds_nanosecond_range(value: &str) -> bool {
 }
 
 pub(super) fn is_iso_timestamp(value: &str) -> bool {
-    value.len() > 10 && arrow::compute::kernels::cast_utils::string_to_timestamp_nanos(value).is_ok()
+    value.len() > 10
+        && value.as_bytes()[4] == b'-'
+        && arrow::compute::kernels::cast_utils::string_to_timestamp_nanos(value).is_ok()
 }
