@@ -50,13 +50,17 @@ impl<T: Copy> GroupLog<T> {
             start += std::mem::replace(cursor, start);
         }
 
-        // Each cursor moves from the start of its group to the end.
-        let mut values = self.values.first().map_or_else(Vec::new, |filler| vec![*filler; self.values.len()]);
-        for (group, value) in self.groups.drain(..).zip(self.values.drain(..)) {
-            let cursor = &mut cursors[group as usize];
-            values[*cursor as usize] = value;
+        // Each cursor moves from the start of its group to the end. A separate loop moves the values, because a store whose
+        // address waits for a cache miss holds up the loads after it.
+        for entry in &mut self.groups {
+            let cursor = &mut cursors[*entry as usize];
+            *entry = *cursor;
             *cursor += 1;
         }
+        let mut values = self.values.first().map_or_else(Vec::new, |filler| vec![*filler; self.values.len()]);
+        self.groups.iter().zip(&self.values).for_each(|(position, value)| values[*position as usize] = *value);
+        self.groups.clear();
+        self.values.clear();
         GroupedValues { offsets, values }
     }
 }
