@@ -196,3 +196,43 @@ fn find_quote_or_backslash(bytes: &[u8], quote: u8) -> Option<usize> {
     }
     Some(words.len() * 8 + tail.iter().position(|byte| *byte == quote || *byte == b'\\')?)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::alloc::{GlobalAlloc, Layout, System};
+    use std::cell::Cell;
+
+    use super::*;
+
+    thread_local!(static ALLOCATIONS: Cell<usize> = const { Cell::new(0) });
+
+    struct CountingAllocator;
+
+    #[global_allocator]
+    static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+    // SAFETY: every call goes to the system's allocator, and counting does not allocate.
+    unsafe impl GlobalAlloc for CountingAllocator {
+        unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+            ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+            // SAFETY: the caller upholds the same contract.
+            unsafe { System.alloc(layout) }
+        }
+
+        unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+            // SAFETY: the pointer came from `System.alloc`.
+            unsafe { System.dealloc(pointer, layout) }
+        }
+    }
+
+    #[test]
+    fn skipped_values_need_no_allocation() {
+        let mut paths = PathTrie::default();
+        paths.insert(&[PathStep::Key("kept")], 0);
+        let mut values = [Vec::with_capacity(1)];
+        let before = ALLOCATIONS.get();
+        assert!(paths.scan(r#"{"a":[1.5e3,{"b\n":"c\u00e9"},null],"kept":7,"d":"text"}"#, &mut values));
+        assert_eq!(ALLOCATIONS.get(), before);
+        assert_eq!(values, [["7"]]);
+    }
+}
