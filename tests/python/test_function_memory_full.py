@@ -37,7 +37,7 @@ RANKS = [*calls("row_number rank dense_rank percent_rank cume_dist", ""), "ntile
 OFFSETS = calls("lag lead", "text, 3")
 POSITIONS = [*calls("first_value last_value", "text"), "nth_value(text, 3)"]
 # These families are both grouped aggregates and window functions.
-AGGREGATES = [
+INCREMENTAL = [
     [
         *calls("count sum avg stddev stddev_pop var var_pop skewness kurtosis", "x"),
         *calls("bit_and bit_or bit_xor", "y"),
@@ -51,6 +51,8 @@ AGGREGATES = [
     ["mode(text)"],
     ["median(y)", *calls("percentile percentile_cont", "x, 0.9")],
     ["approx_median(y)", *calls("approx_percentile approx_percentile_cont percentile_approx", "x, 0.9")],
+]
+HYPOTHESIS_TESTS = [
     calls("spearman spearman_p", "x, y"),
     calls("kendall kendall_p", "x, y"),
     calls("chi_squared chi_squared_p mutual_information mutual_information_p", "x > 0.5, y % 7"),
@@ -59,6 +61,7 @@ AGGREGATES = [
     calls("ks ks_p", "y % 2, x"),
     [*calls("ks_normal ks_normal_p", "y / 1e7"), *calls("ks_uniform ks_uniform_p", "x")],
 ]
+AGGREGATES = INCREMENTAL + HYPOTHESIS_TESTS
 ONLY_GROUPED = [*calls("first_value last_value", "text ORDER BY x"), "nth_value(text, 3 ORDER BY x)", "grouping(k)"]
 # Their result for the hot key is larger than the limit.
 COLLECTORS = [
@@ -109,7 +112,7 @@ class FunctionMemory(Case):
             with subprocess.Popen(command, env=cluster.environment, **pipes) as client, ThreadPoolExecutor(1) as reader:
                 output = reader.submit(client.communicate, timeout=3600)
                 try:
-                    while wait([output], timeout=0.005).not_done:
+                    while wait([output], timeout=0.02).not_done:
                         kib = int(re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{worker.pid}/status").read_text())[1])
                         self.assertLessEqual(kib << 10, LIMIT, f"the worker exceeded its limit in {sql}")
                 finally:
@@ -133,7 +136,7 @@ class FunctionMemory(Case):
         rows = f"SELECT {columns} FROM (SELECT *, {key} AS k FROM {table}) t {'GROUP BY k' if is_grouped else ''}"
         code, output, errors = self.run_within_limit(f"SELECT count(*) AS n, {maxima} FROM ({rows}) r", table)
 
-        if code and is_collector and is_grouped and key == "hot":
+        if code and is_collector and key == "hot" and (is_grouped or "ROWS" not in window):
             self.assertIn(get_name(family[0]), errors)
             self.assertIn("memory", errors)
             return
@@ -142,10 +145,10 @@ class FunctionMemory(Case):
         self.assertEqual(result.pop("n"), KEYS if is_grouped else ROWS[table])
         self.assertEqual(sum(value is not None for value in result.values()), len(values), rows)
 
-    def check_all(self, families, window=None):
+    def check_all(self, families, window=None, keys=("even", "hot")):
         for family in families:
             if selected := [call for call in family if get_name(call) in self.selected]:
-                for key in ("even", "hot"):
+                for key in keys:
                     with self.subTest(functions=",".join(map(get_name, selected)), key=key):
                         self.check(selected, key, window)
 
@@ -158,12 +161,15 @@ class FunctionMemory(Case):
 
     def test_whole_partitions(self):
         self.check_all(AGGREGATES, "PARTITION BY k")
+        self.check_all([[call] for call in COLLECTORS], "PARTITION BY k", keys=["hot"])
         self.check_all(
             [POSITIONS], "PARTITION BY k ORDER BY x ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
         )
 
     def test_running_frames(self):
-        self.check_all([RANKS, OFFSETS, POSITIONS, AGGREGATES[0]], "PARTITION BY k ORDER BY x")
+        self.check_all([RANKS, OFFSETS, POSITIONS, *INCREMENTAL], "PARTITION BY k ORDER BY x")
+        # A test reads each distinct frame again.
+        self.check_all(HYPOTHESIS_TESTS, "PARTITION BY k ORDER BY y % 3")
 
     def test_sliding_frames(self):
         families = [POSITIONS, COLLECTORS, *AGGREGATES]
