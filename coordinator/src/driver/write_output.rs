@@ -15,7 +15,7 @@ use sheaf_dataset::Dataset;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_formats::delta::DeltaLayout;
 use sheaf_output as output;
-use sheaf_output::files::{EncodedOutput, FileAssembler, FileLayout, Fragment, FragmentTarget, copies_timestamps};
+use sheaf_output::files::{EncodedOutput, FileAssembler, FileLayout, FragmentIndex, FragmentTarget, copies_timestamps};
 use sheaf_statistics::drift::DriftCounts;
 use sheaf_table_spec::{TableFormat, TextOutput, WriteMode};
 
@@ -224,13 +224,13 @@ async fn run_chunks(
     dataset: &Dataset,
     rows: OutputRows,
     fragments: Option<Box<FragmentTarget>>,
-) -> Result<(Vec<Fragment>, Option<DriftCounts>), ExecutionError> {
+) -> Result<(Vec<FragmentIndex>, Option<DriftCounts>), ExecutionError> {
     let chunk_bounds = plan_chunks(dataset, &rows);
     // Two attempts may store the same rows in different fragments, because the bytes of Arrow's nulls are undefined.
     let plan = StagePlan { is_deterministic: fragments.is_none(), ..StagePlan::tasks(chunk_bounds.len() as u32 - 1) };
     let spec = StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds, fragments, blobs: None };
     let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
-    let fragments = phases::task_outputs::<Vec<Fragment>>(&finished_stage)?.into_iter().flatten().collect();
+    let fragments = phases::task_outputs::<Vec<FragmentIndex>>(&finished_stage)?.into_iter().flatten().collect();
     Ok((fragments, extract_monitoring_counts(&finished_stage)?))
 }
 

@@ -10,7 +10,7 @@ use datafusion::common::Result;
 use serde::{Deserialize, Serialize};
 use sheaf_dataset::sink::sort_by_hash_prefix;
 use sheaf_formats::types::{self, ColumnSpec};
-use sheaf_output::files::{Fragment, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES};
+use sheaf_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES};
 use sheaf_storage::stores::StoreRegistry;
 
 use super::bucket::external_error;
@@ -74,7 +74,7 @@ impl BucketOutput {
         }
 
         let fragments = writer.finish().await.map_err(external_error)?;
-        let digest = format!("{:x}", fragments.iter().map(Fragment::output_bytes).sum::<u64>());
+        let digest = format!("{:x}", fragments.iter().map(FragmentIndex::output_bytes).sum::<u64>());
         Ok(CommitMarker { bucket, digest, files: Vec::new(), fragments })
     }
 

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
 use sheaf_errors::record_format::{self, RECORD_FORMAT_VERSION, VERSION_KEY};
-use sheaf_output::files::Fragment;
+use sheaf_output::files::FragmentIndex;
 use sheaf_storage::checksum::compute_checksum;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -31,7 +31,7 @@ pub(super) struct CommitMarker {
     pub(super) files: Vec<BucketFile>,
     /// The bucket's fragments, in row order, if it is part of an output. It then has no other files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) fragments: Vec<Fragment>,
+    pub(super) fragments: Vec<FragmentIndex>,
 }
 
 /// One Parquet file of a bucket.

@@ -15,7 +15,7 @@ use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_errors::ExecutionError;
-use sheaf_output::files::{Fragment, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES};
+use sheaf_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES};
 use sheaf_statistics::drift::DriftCounts;
 use sheaf_storage::stores::StoreRegistry;
 
@@ -34,7 +34,7 @@ pub async fn write_chunk(
     shards: Range<u32>,
     stores: &StoreRegistry,
     target: Option<&FragmentTarget>,
-) -> Result<(Vec<Fragment>, ChunkSummary), ExecutionError> {
+) -> Result<(Vec<FragmentIndex>, ChunkSummary), ExecutionError> {
     let mut writer = target.map(|target| FragmentWriter::new(stores, target, transform.schema(), buffer_bytes(target)));
     let mut drift_counts = transform.empty_drift_counts();
     let mut row_count = 0;

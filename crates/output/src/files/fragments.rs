@@ -39,7 +39,7 @@ pub struct FragmentTarget {
 
 /// The index of a stored fragment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fragment {
+pub struct FragmentIndex {
     pub(super) name: String,
     /// The number of rows.
     pub rows: u64,
@@ -50,7 +50,7 @@ pub struct Fragment {
     pub(super) pieces: Vec<(PartitionValues, u64, u64)>,
 }
 
-impl Fragment {
+impl FragmentIndex {
     /// Returns the expected size of the rows in the final files. It depends only on the rows.
     pub fn output_bytes(&self) -> u64 {
         self.pieces.iter().map(|(_, _, bytes)| bytes).sum()
@@ -63,7 +63,7 @@ pub struct EncodedOutput {
     /// The layout of the final files.
     pub layout: FileLayout,
     /// The fragments, in the order of their rows.
-    pub fragments: Vec<Fragment>,
+    pub fragments: Vec<FragmentIndex>,
 }
 
 impl EncodedOutput {
@@ -81,9 +81,9 @@ pub struct FragmentWriter<'a> {
     buffer: PartitionBuffer,
     buffer_bytes: usize,
     /// The index and the content of the fragment that is being written.
-    open_fragment: Fragment,
+    open_fragment: FragmentIndex,
     content: Vec<u8>,
-    fragments: Vec<Fragment>,
+    fragments: Vec<FragmentIndex>,
 }
 
 impl<'a> FragmentWriter<'a> {
@@ -95,7 +95,7 @@ impl<'a> FragmentWriter<'a> {
             schema,
             buffer: PartitionBuffer::default(),
             buffer_bytes,
-            open_fragment: Fragment::default(),
+            open_fragment: FragmentIndex::default(),
             content: Vec::new(),
             fragments: Vec::new(),
         }
@@ -187,12 +187,12 @@ impl<'a> FragmentWriter<'a> {
         let name = format!("{:032x}", xxh3_128(&content));
         let location = join(&self.target.directory, &name);
         with_store_retries(|| self.stores.put_atomic(&location, content.clone())).await?;
-        self.fragments.push(Fragment { name, ..std::mem::take(&mut self.open_fragment) });
+        self.fragments.push(FragmentIndex { name, ..std::mem::take(&mut self.open_fragment) });
         Ok(())
     }
 
     /// Stores the remaining rows, and returns the fragments in the order of their rows.
-    pub async fn finish(mut self) -> Result<Vec<Fragment>, DataError> {
+    pub async fn finish(mut self) -> Result<Vec<FragmentIndex>, DataError> {
         self.flush().await?;
         if !self.content.is_empty() {
             self.store_fragment().await?;

@@ -19,7 +19,7 @@ mod piece;
 
 pub use self::assembly::FileAssembler;
 pub use self::destination::FileDestination;
-pub use self::fragments::{EncodedOutput, Fragment, FragmentTarget, FragmentWriter};
+pub use self::fragments::{EncodedOutput, FragmentIndex, FragmentTarget, FragmentWriter};
 pub use self::layout::FileLayout;
 pub use self::microseconds::copies_timestamps;
 pub use self::piece::ROW_GROUP_BYTES;
