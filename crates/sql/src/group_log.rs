@@ -3,12 +3,14 @@
 //! Unlike a vector or a set per group, it makes no small allocations, and appending causes no cache misses.
 
 use std::borrow::Cow;
-use std::hint::select_unpredictable;
+use std::hint::{black_box, select_unpredictable};
 
 use arrow::buffer::BooleanBuffer;
 
 use crate::column_words::mix_word;
 
+/// The size of the states that are expected to stay in the cache.
+const CACHED_BYTES: usize = 1 << 20;
 /// The size of the hash table that removes the duplicates of small groups. It fits in the L1 cache.
 const SLOT_BITS: u32 = 12;
 const MAX_HASHED_VALUES: usize = 1 << (SLOT_BITS - 2);
@@ -118,6 +120,13 @@ impl GroupedValues<u64> {
             start = end;
         }
         self.values.truncate(kept);
+    }
+}
+
+/// Reads a word of the state of each of `groups`. The cache misses of such a short loop overlap, unlike those of an update.
+pub(crate) fn prefetch<T>(states: &[T], groups: &[usize], read: impl Fn(&T) -> u64) {
+    if size_of_val(states) > CACHED_BYTES {
+        black_box(groups.iter().fold(0, |bits, group| bits | read(&states[*group])));
     }
 }
 

@@ -10,14 +10,14 @@ use sheaf_numeric::simd::SimdLevel;
 
 use super::corrupt_state_error;
 use super::statistic::AccumulatorSums;
-use crate::group_log::{GroupLog, GroupedValues};
+use crate::group_log::{GroupLog, GroupedValues, prefetch};
 
 /// The average number of rows per group up to which rows are only logged.
 const MAX_LOGGED_ROWS: usize = 6;
 /// The most groups for which gathering runs is faster than adding products one by one.
 const MAX_SIMD_GROUPS: usize = 256;
 /// The number of rows that are gathered for the SIMD kernels.
-const SIMD_LOG_ROWS: usize = 1 << 16;
+const SIMD_LOG_ROWS: usize = 1 << 15;
 /// The first byte of a state that holds rows. Serialized sums start with it only if they are empty, and shorter than a row.
 const ROWS_TAG: u8 = 0;
 
@@ -49,6 +49,7 @@ impl<S: AccumulatorSums<C>, const C: usize> GroupedSums<S, C> {
             self.apply_log();
             self.log = GroupLog::default();
             let sums = self.sums.as_mut_slice();
+            prefetch(sums, groups, S::count);
             self.heap_bytes += groups.iter().zip(rows).map(|(group, row)| sums[*group].add(row)).sum::<usize>();
         }
     }
@@ -131,13 +132,18 @@ impl<S: AccumulatorSums<C>, const C: usize> EmittedSums<S, C> {
         sums
     }
 
+    /// Returns the rows of a group, unless some are only known by their sums.
+    #[inline]
+    pub(super) fn all_rows(&self, group: usize) -> Option<&[[f64; C]]> {
+        self.sums.get(group).is_none_or(|sums| sums.count() == 0).then(|| self.rows.get(group))
+    }
+
     /// Appends the partial state of a group.
     pub(super) fn write_state(&self, group: usize, out: &mut Vec<u8>) {
-        let values = self.rows.get(group).as_flattened();
         // Serialized sums take about half as much space as they do in memory.
-        if 2 * size_of_val(values) <= size_of::<S>() && self.sums.get(group).is_none_or(|sums| sums.count() == 0) {
+        if let Some(rows) = self.all_rows(group).filter(|rows| 2 * size_of_val(*rows) <= size_of::<S>()) {
             out.push(ROWS_TAG);
-            values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
+            rows.iter().flatten().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
         } else {
             self.total(group).write(out);
         }

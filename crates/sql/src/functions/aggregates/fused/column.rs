@@ -2,16 +2,18 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Float64Builder, Int64Builder};
-use arrow::buffer::Buffer;
+use arrow::array::{ArrayRef, Float64Array, Int64Builder};
+use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, internal_err};
 use datafusion::logical_expr::EmitTo;
 use sheaf_numeric::reproducible::{SumState, VarianceState};
 
+use super::small_group::SmallGroup;
 use crate::functions::aggregates::grouped_sums::{EmittedSums, GroupedSums, read_rows};
 use crate::functions::aggregates::integers::overflow_error;
 use crate::functions::aggregates::statistic::AccumulatorSums;
+use crate::group_log::prefetch;
 
 /// The integer sum of a group without values. Fewer than 2^64 terms cannot reach it.
 const NO_SUM: i128 = i128::MIN;
@@ -65,6 +67,7 @@ impl ColumnSums {
         match self {
             Self::Integers(sums) => {
                 sums.resize(group_count, NO_SUM);
+                prefetch(sums, groups, |sum| *sum as u64);
                 for (group, value) in groups.iter().zip(values.typed_data::<i64>()) {
                     add_integer(&mut sums[*group], i128::from(*value));
                 }
@@ -159,12 +162,26 @@ fn evaluate_floats<S: AccumulatorSums<1>>(
     plan: &ColumnPlan,
     evaluate: impl Fn(&S, FusedStatistic) -> Option<f64>,
 ) -> Vec<ArrayRef> {
-    let mut results: Vec<_> = plan.outputs.iter().map(|_| Float64Builder::with_capacity(groups.group_count)).collect();
-    for group in 0..groups.group_count {
-        let sums = groups.total(group);
-        for (result, (_, statistic)) in results.iter_mut().zip(&plan.outputs) {
-            result.append_option(evaluate(&sums, *statistic));
+    let count = groups.group_count;
+    let mut results: Vec<_> = plan.outputs.iter().map(|_| (Vec::with_capacity(count), Vec::with_capacity(count))).collect();
+    for group in 0..count {
+        let small = groups.all_rows(group).and_then(|rows| SmallGroup::try_new(rows.as_flattened()));
+        let mut sums = None;
+        for ((values, validity), (_, statistic)) in results.iter_mut().zip(&plan.outputs) {
+            let result = match (&small, *statistic) {
+                (Some(small), FusedStatistic::Sum) => Some(small.sum()),
+                (Some(small), FusedStatistic::Mean) => Some(small.mean()),
+                (Some(small), FusedStatistic::Variance { sample }) => small.variance(sample),
+                (Some(small), FusedStatistic::StdDev { sample }) => small.variance(sample).map(f64::sqrt),
+                (None, _) => evaluate(sums.get_or_insert_with(|| groups.total(group)), *statistic),
+            };
+            values.push(result.unwrap_or(0.0));
+            validity.push(result.is_some());
         }
     }
-    results.iter_mut().map(|result| Arc::new(result.finish()) as ArrayRef).collect()
+    let arrays = results.into_iter().map(|(values, validity)| {
+        let nulls = NullBuffer::new(BooleanBuffer::collect_bool(count, |group| validity[group]));
+        Arc::new(Float64Array::new(values.into(), (nulls.null_count() > 0).then_some(nulls))) as ArrayRef
+    });
+    arrays.collect()
 }

@@ -6,6 +6,7 @@
 
 mod accumulator;
 mod column;
+mod small_group;
 
 use std::sync::{Arc, LazyLock};
 
