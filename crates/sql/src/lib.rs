@@ -5,6 +5,7 @@
 mod asof_value;
 pub mod blocking;
 pub mod bundle_schema;
+mod byte_views;
 mod column_references;
 mod column_words;
 pub mod conditional_calls;

@@ -11,6 +11,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use super::aggregate::substitute_aggregate;
 use super::asof::substitute_asof_window;
 use super::cross_join_batches::coalesce_cross_join;
+use super::join_strings::substitute_join_strings;
 use super::list_window::substitute_list_window;
 use super::runtime_filter::add_runtime_filters;
 use super::scan_order::skip_sort;
@@ -45,6 +46,7 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
     let substituted = substituted.data.transform_up(|node| {
         let substituted = substitute_string_view_filter(&node)?
             .or(substitute_sort(&node)?)
+            .or(substitute_join_strings(&node)?)
             .or(split_unnest_input(&node)?)
             .or_else(|| substitute_list_window(&node))
             .or_else(|| substitute_timestamp_arithmetic(&node))

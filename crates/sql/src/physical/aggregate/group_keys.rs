@@ -15,10 +15,14 @@ use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group
 use datafusion::physical_plan::aggregates::order::GroupOrdering;
 
 use super::integer_keys::IntegerKeys;
-use crate::column_words::{fits_word, mix_word, to_words};
+use crate::byte_views::{replace_nulls, to_views};
+use crate::column_words::{fits_word, to_words};
 
 /// The number of batches that are looked up directly after one with few repeated rows.
 const DIRECT_BATCHES: usize = 32;
+/// Arbitrary odd factors of a multilinear hash.
+const HASH_FACTORS: [u64; 5] =
+    [0x9e37_79b9_7f4a_7c15, 0xff51_afd7_ed55_8ccd, 0xc4ce_b9fe_1a85_ec53, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb];
 
 pub(crate) struct GroupKeys {
     fields: Fields,
@@ -56,13 +60,18 @@ impl GroupKeys {
             KeyTable::Integers(keys) => groups = keys.intern(&cast_columns(columns, &self.fields)?),
             KeyTable::General { values, direct_batches } => {
                 if *direct_batches == 0
-                    && let Some(words) = split_into_words(columns)?
+                    && let Some(words) = columns.iter().map(to_wide_words).collect::<Option<Vec<_>>>()
                 {
-                    let (first_rows, codes) = find_repeated_rows(&words, row_count);
+                    let mut codes = vec![0; row_count];
+                    let mut first_rows = Vec::new();
+                    for pair in words.chunks(2) {
+                        first_rows = refine_codes(&mut codes, &pair[0], &pair[pair.len() - 1]);
+                    }
                     *direct_batches = if first_rows.len() > row_count / 4 { DIRECT_BATCHES } else { 0 };
                     let distinct = take_arrays(columns, &UInt32Array::from(first_rows), None)?;
                     values.intern(&cast_columns(&distinct, &self.fields)?, &mut groups)?;
-                    return Ok(codes.into_iter().map(|code| groups[code as usize]).collect());
+                    codes.iter_mut().for_each(|code| *code = groups[*code]);
+                    return Ok(codes);
                 }
                 *direct_batches = direct_batches.saturating_sub(1);
                 values.intern(&cast_columns(columns, &self.fields)?, &mut groups)?;
@@ -102,59 +111,35 @@ pub(super) fn cast_columns(columns: &[ArrayRef], fields: &Fields) -> Result<Vec<
     columns.iter().zip(fields.iter()).map(|(column, field)| Ok(cast(column, field.data_type())?)).collect()
 }
 
-/// Returns columns of words such that rows with equal words are equal, or `None` if a type has no such words.
-fn split_into_words(columns: &[ArrayRef]) -> Result<Option<Vec<ScalarBuffer<u64>>>> {
-    let has_words = |data_type: &DataType| fits_word(data_type) || matches!(data_type, DataType::Utf8 | DataType::Utf8View);
-    if !columns.iter().all(|column| has_words(column.data_type())) {
-        return Ok(None);
-    }
-    let mut words: Vec<ScalarBuffer<u64>> = Vec::new();
-    for column in columns {
-        if fits_word(column.data_type()) {
-            words.push(to_words(column));
-        } else {
-            let strings = cast(column, &DataType::Utf8View)?;
-            let views = strings.as_string_view().views();
-            words.push(views.iter().map(|view| *view as u64).collect());
-            // Strings of up to four bytes end in the lower half of their views.
-            if views.iter().any(|view| *view >> 64 != 0) {
-                words.push(views.iter().map(|view| (*view >> 64) as u64).collect());
-            }
-        }
-        if let Some(nulls) = column.nulls().filter(|nulls| nulls.null_count() > 0) {
-            words.push(nulls.iter().map(u64::from).collect());
-        }
-    }
-    Ok(Some(words))
+/// Returns words such that rows with equal words are equal, or `None` if the type has no such words.
+fn to_wide_words(column: &ArrayRef) -> Option<ScalarBuffer<u128>> {
+    let words = match column.data_type() {
+        DataType::Utf8 => to_views(column.as_string()),
+        DataType::Utf8View => column.as_string_view().views().clone(),
+        data_type if fits_word(data_type) => to_words(column).iter().copied().map(u128::from).collect(),
+        _ => return None,
+    };
+    Some(replace_nulls(words, column, u128::MAX))
 }
 
-/// Returns a list of rows, and for every row the position of an equal one in that list. The list can have a few duplicates.
-fn find_repeated_rows(words: &[ScalarBuffer<u64>], row_count: usize) -> (Vec<u32>, Vec<u32>) {
-    let mut hashes = vec![0_u64; row_count];
-    for column in words {
-        hashes.iter_mut().zip(column.iter()).for_each(|(hash, word)| *hash = mix_word(*hash, *word));
-    }
-    let mut slots = vec![u32::MAX; 2 * row_count.next_power_of_two()];
+/// Assigns new codes, which rows share only if they agree in their old code and in two columns. Equal rows nearly always share
+/// theirs. Returns the first row of each code.
+fn refine_codes(codes: &mut [usize], left: &[u128], right: &[u128]) -> Vec<u32> {
+    let mut slots = vec![u32::MAX; 2 * codes.len().next_power_of_two()];
     let shift = 64 - slots.len().trailing_zeros();
+    let mut keys: Vec<(u128, u128, usize)> = Vec::new();
     let mut first_rows = Vec::new();
-    let mut codes = vec![0_u32; row_count];
-    for (row, (code, hash)) in codes.iter_mut().zip(hashes).enumerate() {
-        let slot = &mut slots[(hash >> shift) as usize];
-        if *slot == u32::MAX {
-            *slot = first_rows.len() as u32;
+    for (row, (code, (&left, &right))) in codes.iter_mut().zip(left.iter().zip(right)).enumerate() {
+        let words = [left as u64, (left >> 64) as u64, right as u64, (right >> 64) as u64, *code as u64];
+        let hash = (0..words.len()).fold(0_u64, |hash, index| hash.wrapping_add(words[index].wrapping_mul(HASH_FACTORS[index])));
+        // Similar strings would otherwise collide in whole families.
+        let slot = &mut slots[((hash ^ (hash >> 32)).wrapping_mul(HASH_FACTORS[0]) >> shift) as usize];
+        if keys.get(*slot as usize) != Some(&(left, right, *code)) {
+            *slot = keys.len() as u32;
+            keys.push((left, right, *code));
             first_rows.push(row as u32);
         }
-        *code = *slot;
+        *code = *slot as usize;
     }
-
-    // A row that differs from the first one in its slot stands for itself.
-    for column in words {
-        for (row, (code, word)) in codes.iter_mut().zip(column.iter()).enumerate() {
-            if *word != column[first_rows[*code as usize] as usize] {
-                *code = first_rows.len() as u32;
-                first_rows.push(row as u32);
-            }
-        }
-    }
-    (first_rows, codes)
+    first_rows
 }

@@ -1,0 +1,98 @@
+//! Passes the strings of a hash join's build side through the join as views.
+//!
+//! Gathering plain strings waits for two cache misses per row, one after the other. The misses of views overlap, and a short
+//! string needs no second one.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::datatypes::{DataType, Field, Schema};
+use datafusion::common::{JoinSide, JoinType, Result};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use futures::StreamExt;
+use sheaf_formats::batches::new_batch;
+
+use crate::byte_views::{from_view_array, to_view_array};
+use crate::unary;
+
+/// Returns a replacement for a hash join whose build side has strings that it does not compare.
+pub(super) fn substitute_join_strings(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Some(join) = node.downcast_ref::<HashJoinExec>() else { return Ok(None) };
+    if !matches!(join.join_type(), JoinType::Inner | JoinType::Left | JoinType::Right | JoinType::Full) {
+        return Ok(None);
+    }
+    let mut compared: Vec<usize> = join.on().iter().flat_map(|(key, _)| collect_columns(key)).map(|key| key.index()).collect();
+    let filtered = join.filter().into_iter().flat_map(|filter| filter.column_indices());
+    compared.extend(filtered.filter(|column| column.side == JoinSide::Left).map(|column| column.index));
+
+    let schema = join.left().schema();
+    let fields = schema.fields().iter().enumerate().map(|(index, field)| match field.data_type() {
+        DataType::Utf8 if !compared.contains(&index) => Arc::new(Field::clone(field).with_data_type(DataType::BinaryView)),
+        _ => Arc::clone(field),
+    });
+    let with_views = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+    if with_views.fields() == schema.fields() {
+        return Ok(None);
+    }
+    let properties = PlanProperties::clone(join.left().properties()).with_eq_properties(EquivalenceProperties::new(with_views));
+    let build: Arc<dyn ExecutionPlan> =
+        Arc::new(StringLayoutExec { input: Arc::clone(join.left()), properties: Arc::new(properties) });
+    let input = join.builder().with_new_children(vec![build, Arc::clone(join.right())])?.recompute_properties().build_exec()?;
+    Ok(Some(Arc::new(StringLayoutExec { input, properties: Arc::clone(node.properties()) })))
+}
+
+/// Converts between plain strings and views, wherever its schema differs from that of its input.
+#[derive(Debug)]
+struct StringLayoutExec {
+    input: Arc<dyn ExecutionPlan>,
+    properties: Arc<PlanProperties>,
+}
+
+impl StringLayoutExec {
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
+        Ok(Self { input, properties: Arc::clone(&self.properties) })
+    }
+}
+
+fn convert_column(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
+    Ok(match (column.data_type(), data_type) {
+        (DataType::Utf8, DataType::BinaryView) => Arc::new(to_view_array(column.as_string())?),
+        (DataType::BinaryView, DataType::Utf8) => Arc::new(from_view_array(column.as_binary_view())?),
+        _ => Arc::clone(column),
+    })
+}
+
+impl DisplayAs for StringLayoutExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StringLayoutExec")
+    }
+}
+
+impl ExecutionPlan for StringLayoutExec {
+    unary!();
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn maintains_input_order(&self) -> Vec<bool> {
+        vec![true]
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let schema = self.schema();
+        let batches = self.input.execute(partition, context)?.map(move |batch| {
+            let batch = batch?;
+            let columns =
+                batch.columns().iter().zip(schema.fields()).map(|(column, field)| convert_column(column, field.data_type()));
+            new_batch(&schema, columns.collect::<Result<_>>()?, batch.num_rows())
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+    }
+}
