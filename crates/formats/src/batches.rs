@@ -10,6 +10,7 @@ use arrow::array::{
 use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{
     DataType, Date32Type, Field, Float32Type, Float64Type, Int32Type, Int64Type, Schema, SchemaRef, TimeUnit,
+    TimestampMicrosecondType,
 };
 use datafusion::common::DataFusionError;
 use sheaf_errors::JobError;
@@ -21,6 +22,8 @@ use crate::{nested, rowid, types, vectors};
 /// Parquet row group that a worker loads), regardless of which part is read, so every worker evaluates identical
 /// batches.
 pub const BATCH_ROWS: usize = 8192;
+/// A distance from 1970 within which Arrow's calendar accepts every timestamp.
+const MAX_CALENDAR_MICROS: u64 = 1 << 62;
 
 /// Formats 16 bytes as a UUID in `8-4-4-4-12` form.
 fn format_uuid(bytes: &[u8]) -> String {
@@ -40,6 +43,16 @@ pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusi
     let options = CastOptions { safe: false, ..Default::default() };
     if types::is_composite(to) {
         return Ok(nested::cast_by_name(array, to, &|values, to| cast_with_options(values, to, &options))?);
+    }
+    // Arrow would look up the offset of UTC for each value.
+    if let (DataType::Timestamp(_, None), DataType::Timestamp(TimeUnit::Microsecond, Some(zone))) = (array.data_type(), to)
+        && **zone == *types::UTC
+    {
+        let naive = cast_with_options(array, &DataType::Timestamp(TimeUnit::Microsecond, None), &options)?;
+        let naive = naive.as_primitive::<TimestampMicrosecondType>();
+        if naive.values().iter().all(|micros| micros.unsigned_abs() < MAX_CALENDAR_MICROS) {
+            return Ok(Arc::new(naive.clone().with_timezone(Arc::clone(zone))));
+        }
     }
     // A struct that is cast to a list is a Spark ML vector.
     if let (DataType::List(_), Some(vectors)) = (to, array.as_struct_opt()) {
