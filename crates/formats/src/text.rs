@@ -25,6 +25,7 @@ mod quote_rewriter;
 mod quote_scanner;
 mod quote_style;
 mod sniff;
+mod timestamp_parser;
 mod type_inference;
 pub(crate) mod value;
 

@@ -7,26 +7,31 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType, Float32Type, Float64Type};
+use arrow::datatypes::{DataType, Float32Type, Float64Type, TimeUnit};
 use arrow::error::ArrowError;
 use sheaf_table_spec::{CsvOptions, DateOrder};
 
 use super::float_parser::parse_floats;
+use super::timestamp_parser::parse_plain_timestamps;
 use crate::vectors;
 
 /// Common missing-value markers, in lower case.
 const MISSING_MARKERS: [&str; 16] =
     ["nan", "-nan", "na", "n/a", "#n/a", "#na", "<na>", "null", "(null)", "none", "nil", "missing", "\\n", "-", "?", "."];
 
+/// Returns whether a trimmed value is a missing-value marker.
+#[inline]
+pub(super) fn is_missing_marker(value: &str) -> bool {
+    // Most values do not begin like any marker.
+    matches!(value.as_bytes(), [b'n' | b'N' | b'm' | b'M' | b'-' | b'#' | b'<' | b'(' | b'\\' | b'?' | b'.', ..])
+        && MISSING_MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(value))
+}
+
 /// Trims a value and normalizes the digits and separators of a number. Returns `None` if it is empty or a missing-value
 /// marker.
 pub(super) fn normalize_value(value: &str) -> Option<Cow<'_, str>> {
     let value = value.trim();
-    // Fast path: no marker begins with a digit, and most values do.
-    //
-    // The longest marker is shorter than 10 bytes.
-    let may_be_marker = value.len() <= 9 && !value.starts_with(|c: char| c.is_ascii_digit());
-    let is_missing = may_be_marker && MISSING_MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(value));
+    let is_missing = is_missing_marker(value);
     (!value.is_empty() && !is_missing).then(|| if value.is_ascii() { remove_group_spaces(value) } else { to_ascii_number(value) })
 }
 
@@ -335,6 +340,12 @@ pub(super) fn apply_null_markers(strings: &ArrayRef, null_markers: &[String]) ->
 
 /// Casts strings to a type. Values that cannot be parsed become null.
 fn cast_or_null(strings: &ArrayRef, target_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    if let DataType::Timestamp(TimeUnit::Nanosecond, zone) = target_type
+        && zone.as_deref().is_none_or(|zone| zone == crate::types::UTC)
+        && let Some(times) = strings.as_string_opt().and_then(parse_plain_timestamps)
+    {
+        return Ok(Arc::new(times.with_timezone_opt(zone.clone())));
+    }
     let options = CastOptions { safe: true, ..Default::default() };
     match target_type {
         // A timestamp without an offset is UTC.
@@ -369,6 +380,11 @@ mod tests {
 
     fn lenient() -> CsvOptions {
         CsvOptions { lenient: true, ..CsvOptions::default() }
+    }
+
+    #[test]
+    fn every_marker_is_recognized() {
+        assert!(MISSING_MARKERS.iter().all(|marker| is_missing_marker(marker) && is_missing_marker(&marker.to_uppercase())));
     }
 
     #[test]

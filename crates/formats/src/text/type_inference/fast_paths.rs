@@ -4,7 +4,8 @@ use arrow::array::{Array, Float64Array, StringArray};
 
 use super::super::byte_masks::digit_mask;
 use super::super::float_parser::parse_floats;
-use super::super::value::normalize_value;
+use super::super::timestamp_parser::{DATE_BYTES, parse_plain_timestamp};
+use super::super::value::{is_missing_marker, normalize_value};
 use super::TypeInference;
 use super::literals::{MAX_EXACT_DIGITS, is_plain_decimal, is_plain_float};
 
@@ -33,6 +34,20 @@ impl TypeInference {
                     row += 1;
                     continue;
                 }
+            } else if self.timestamp && self.datetime_count > 0 {
+                // The first value with a time of day changes the type.
+                let allows_time = !self.date && self.dates.has_time;
+                let count = count_run(values, row, |value| {
+                    (allows_time || value.len() == DATE_BYTES) && parse_plain_timestamp(value).is_some()
+                });
+                self.datetime_count += count as u64;
+                self.non_number_count += count as u64;
+                row += count;
+            } else if self.is_string_only() {
+                let is_trimmed = |value: &str| value.as_bytes().last().is_some_and(u8::is_ascii_graphic);
+                let count = count_run(values, row, |value| is_word(value) && is_trimmed(value) && !is_missing_marker(value));
+                self.non_number_count += count as u64;
+                row += count;
             } else {
                 row = self.count_plain_numbers(values, row);
             }
@@ -95,9 +110,17 @@ impl TypeInference {
     }
 }
 
+/// Returns the number of consecutive values from `first_row` that are accepted.
+#[inline]
+fn count_run(values: &StringArray, first_row: usize, accepts: impl Fn(&str) -> bool) -> usize {
+    (first_row..values.len()).take_while(|row| values.is_valid(*row) && accepts(values.value(*row))).count()
+}
+
 /// Returns whether a value begins with a letter, and is not a number such as `inf`.
+#[inline]
 fn is_word(value: &str) -> bool {
-    value.as_bytes().first().is_some_and(u8::is_ascii_alphabetic) && !is_plain_float(value)
+    let first = value.bytes().next().unwrap_or_default();
+    first.is_ascii_alphabetic() && !(matches!(first, b'i' | b'I' | b'n' | b'N') && is_plain_float(value))
 }
 
 /// Returns whether `bytes[start..end]` is a number such as `-12`, or `-12.5` if fractions are allowed, without leading zeros.
@@ -130,15 +153,20 @@ mod tests {
 
     #[test]
     fn fast_paths_give_the_same_state_as_the_general_rules() {
-        let values: Vec<&str> =
+        let mut values: Vec<&str> =
             "0|-7|123456789012345678|3.0|1.250|-0.5|12.25|word|true|Nil|inf|Infinity |e5|a 1.5|x-|é||-|-0|007|-01.5|\
              00|+1|1.|.5|-.5|1.2.3|1e5|3e123456|1,5|1,200|(1.5)|1-| 1|NA|9007199254740993|9223372036854775808|2026-01-31|1500-01-01|1/5/2026|\
-             0.123456789012345678901234567890|0.123456789012345678901234567890x"
+             0.123456789012345678901234567890|0.123456789012345678901234567890x|2026-02-30|2026-01-31 09:30|\
+             2026-01-31T09:30:15.25-02:00|2026-01-31T09:30:15Z|2026-01-31 09:30:15.5|2024-02-29"
                 .split('|')
                 .collect();
         for seed in 0..5000 {
             let (stream, mut counter) = (RandomStream::new(seed, "inference", 0, 0), 0..);
             let mut below = |limit: usize| stream.bits(counter.next().unwrap()) as usize % limit;
+            // The dates at the end are the common kinds in half of the columns.
+            if seed == 2500 {
+                values.reverse();
+            }
             // Most values of a column are of a few common kinds, so that its type settles.
             let common_kinds = 1 + below(9);
             let sample = |_| {
