@@ -1,6 +1,5 @@
 //! JSON field extraction: the kernels of `get_json_object` and `json_tuple`, for one field or for several in one pass.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, StringArray, StringBuilder, StructArray};
@@ -46,11 +45,13 @@ fn extract(args: &[ArrayRef], result: &DataType, kind: SelectorKind) -> Result<A
     let mut columns: Vec<_> = selectors.iter().map(|_| StringBuilder::with_capacity(documents.len(), 0)).collect();
     let mut values: Vec<Vec<&str>> = vec![Vec::new(); selectors.len()];
 
+    let has_escapes =
+        documents.value_data()[documents.offsets()[0] as usize..documents.offsets()[documents.len()] as usize].contains(&b'\\');
     let mut current_selector = None;
     let mut compiled = CompiledSelectors::default();
     for (row, (document, selector)) in documents.iter().zip(selectors[0].iter()).enumerate() {
         // Only a single selector can differ between rows.
-        if selector.is_some() && selector != current_selector {
+        if (selectors.len() == 1 || current_selector.is_none()) && selector.is_some() && selector != current_selector {
             current_selector = selector;
             compiled = CompiledSelectors::new(&selectors, row, kind);
         }
@@ -60,7 +61,11 @@ fn extract(args: &[ArrayRef], result: &DataType, kind: SelectorKind) -> Result<A
         }
         for ((column, values), suffix) in columns.iter_mut().zip(&values).zip(&compiled.suffixes) {
             let first = if matches!(kind, SelectorKind::Key) { values.len().saturating_sub(1) } else { 0 };
-            column.append_option(format_match(&values[first..], suffix));
+            match values.get(first).map(|value| as_verbatim(value, has_escapes)) {
+                None => column.append_null(),
+                Some(Some(text)) if suffix.is_empty() => column.append_value(text),
+                Some(_) => column.append_option(format_match(&values[first..], suffix)),
+            }
         }
     }
 
@@ -98,21 +103,20 @@ impl<'p> CompiledSelectors<'p> {
 }
 
 /// Returns the text of what `path` matches in the first of these values that has a match.
-fn format_match<'a>(values: &[&'a str], path: &[PathStep<'_>]) -> Option<Cow<'a, str>> {
-    let first: &'a str = values.first().copied()?;
-    if let Some(text) = as_verbatim(first).filter(|_| path.is_empty()) {
-        return Some(Cow::Borrowed(text));
-    }
+#[inline(never)]
+fn format_match(values: &[&str], path: &[PathStep<'_>]) -> Option<String> {
     let parsed = values.iter().filter_map(|value| JsonValue::parse(value, JsonSyntax::ControlCharacters));
-    path::extract(parsed, path).map(Cow::Owned)
+    path::extract(parsed, path)
 }
 
 /// Returns the result for a well-formed value if Spark prints it as it is written.
-fn as_verbatim(value: &str) -> Option<&str> {
+#[inline]
+fn as_verbatim(value: &str, may_have_escapes: bool) -> Option<&str> {
     match value.as_bytes().first()? {
-        b'"' | b'\'' => (!value.contains('\\')).then(|| &value[1..value.len() - 1]),
+        b'"' | b'\'' => (!may_have_escapes || !value.contains('\\')).then(|| &value[1..value.len() - 1]),
         b'{' | b'[' => None,
         b'a'..=b'z' => Some(value),
+        _ if value.bytes().all(|byte| byte.is_ascii_digit()) => Some(value),
         _ if value.bytes().any(|byte| byte.is_ascii_alphabetic()) => None,
         _ => {
             let Some(point) = value.bytes().position(|byte| byte == b'.') else { return (value != "-0").then_some(value) };

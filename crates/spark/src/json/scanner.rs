@@ -2,9 +2,17 @@
 //!
 //! It accepts the same documents as [`JsonValue::parse`] with [`JsonSyntax::ControlCharacters`]. A syntax error after the
 //! last match also makes the result null, so the scanner always reads the whole value.
+//!
+//! Each function returns the position after what it has read, or `None` at a syntax error. That keeps positions in registers.
 
 use super::document::{JsonSyntax, JsonValue, MAX_DEPTH, descend};
 use super::path::PathStep;
+
+/// The number of levels of nesting between two checks of the remaining stack.
+const UNCHECKED_LEVELS: usize = 8;
+
+/// The position and the first byte of a token.
+type Token = (usize, u8);
 
 /// A trie of paths without wildcards.
 #[derive(Default)]
@@ -31,22 +39,35 @@ impl<'p> PathTrie<'p> {
         node.paths.push(number);
     }
 
-    fn find(&self, step: PathStep<'_>) -> Option<&Self> {
-        self.children.iter().find(|(other, _)| *other == step).map(|(_, child)| child)
+    #[inline]
+    fn find(&self, matches: impl Fn(&PathStep<'_>) -> bool) -> Option<&Self> {
+        self.children.iter().find(|(step, _)| matches(step)).map(|(_, child)| child)
+    }
+
+    /// Keys are too short for a call of `memcmp` to pay.
+    #[inline(always)]
+    fn find_key(&self, key: &[u8]) -> Option<&Self> {
+        let is_equal = |other: &str| other.len() == key.len() && other.bytes().zip(key).all(|(a, b)| a == *b);
+        self.find(|step| matches!(step, PathStep::Key(other) if is_equal(other)))
+    }
+
+    /// Finds the key at the start of `text`, which has quotes and escapes.
+    #[cold]
+    fn find_escaped_key(&self, text: &str) -> Option<&Self> {
+        let JsonValue::String(key) = JsonValue::parse(text, JsonSyntax::ControlCharacters)? else { return None };
+        self.find_key(key.as_bytes())
     }
 
     /// Replaces `values[n]` by the values at path `n`, and returns whether the document is well-formed. A repeated key gives
     /// several values, and a member that is null gives none.
     pub(super) fn scan<'a>(&self, text: &'a str, values: &mut [Vec<&'a str>]) -> bool {
         values.iter_mut().for_each(Vec::clear);
-        let mut scanner = JsonScanner { text, position: 0, values };
-        let first = scanner.skip_whitespace();
-        if scanner.scan_value(Some(self), 0).is_none() {
-            return false;
-        }
+        let Some((start, first)) = find_token(text.as_bytes(), 0) else { return false };
+        let Some(end) = scan_value(text, (start, first), Some(self), 0, values) else { return false };
+        let next = text.as_bytes().get(end).copied();
         match first {
-            Some(b'-' | b'0'..=b'9') => scanner.peek().is_none_or(is_whitespace),
-            Some(b'a'..=b'z') => scanner.peek().is_none_or(|next| !next.is_ascii_alphanumeric()),
+            b'-' | b'0'..=b'9' => next.is_none_or(is_whitespace),
+            b'a'..=b'z' => next.is_none_or(|next| !next.is_ascii_alphanumeric()),
             _ => true,
         }
     }
@@ -56,127 +77,137 @@ fn is_whitespace(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }
 
-/// A position in a document. Its methods return `None` at a syntax error.
-struct JsonScanner<'a, 'v> {
-    text: &'a str,
-    position: usize,
-    values: &'v mut [Vec<&'a str>],
+#[inline(always)]
+fn find_token(bytes: &[u8], mut position: usize) -> Option<Token> {
+    loop {
+        let byte = *bytes.get(position)?;
+        if byte > b' ' || !is_whitespace(byte) {
+            return Some((position, byte));
+        }
+        position += 1;
+    }
 }
 
-impl JsonScanner<'_, '_> {
-    fn peek(&self) -> Option<u8> {
-        self.text.as_bytes().get(self.position).copied()
-    }
+/// Returns the token after `token`, which must be `symbol`.
+#[inline(always)]
+fn skip_symbol(bytes: &[u8], (position, byte): Token, symbol: u8) -> Option<Token> {
+    if byte == symbol { find_token(bytes, position + 1) } else { None }
+}
 
-    fn take_if(&mut self, accepts: impl Fn(u8) -> bool) -> Option<u8> {
-        let byte = self.peek().filter(|byte| accepts(*byte))?;
-        self.position += 1;
-        Some(byte)
+#[inline(always)]
+fn scan_value<'a>(
+    text: &'a str,
+    (start, first): Token,
+    node: Option<&PathTrie<'_>>,
+    depth: usize,
+    values: &mut [Vec<&'a str>],
+) -> Option<usize> {
+    let bytes = text.as_bytes();
+    let end = match first {
+        b'"' | b'\'' => skip_string(bytes, (start, first))?.0,
+        b'{' | b'[' if (depth + 1).is_multiple_of(UNCHECKED_LEVELS) => {
+            let values = &mut *values;
+            descend(move || scan_container(text, start, node, depth, values))?
+        }
+        b'{' | b'[' => scan_container(text, start, node, depth, values)?,
+        b'a'..=b'z' => {
+            start + ["null", "true", "false"].into_iter().find(|word| bytes[start..].starts_with(word.as_bytes()))?.len()
+        }
+        _ => skip_number(bytes, start + usize::from(first == b'-'))?,
+    };
+    if let Some(node) = node {
+        for path in &node.paths {
+            values[*path].push(&text[start..end]);
+        }
     }
+    Some(end)
+}
 
-    /// Returns the byte after the whitespace, without consuming it.
-    fn skip_whitespace(&mut self) -> Option<u8> {
-        while self.take_if(is_whitespace).is_some() {}
-        self.peek()
-    }
+fn scan_container<'a>(
+    text: &'a str,
+    start: usize,
+    node: Option<&PathTrie<'_>>,
+    depth: usize,
+    values: &mut [Vec<&'a str>],
+) -> Option<usize> {
+    let bytes = text.as_bytes();
+    let closing = if bytes[start] == b'{' { b'}' } else { b']' };
+    let mut token = find_token(bytes, start + 1)?;
+    let mut index = 0;
+    while token.1 != closing {
+        if index > 0 {
+            token = skip_symbol(bytes, token, b',')?;
+        } else if depth >= MAX_DEPTH {
+            return None;
+        }
 
-    fn take_symbol(&mut self, symbol: u8) -> Option<u8> {
-        self.skip_whitespace();
-        self.take_if(|byte| byte == symbol)
-    }
-
-    fn scan_value(&mut self, node: Option<&PathTrie<'_>>, depth: usize) -> Option<()> {
-        let first = self.skip_whitespace()?;
-        let start = self.position;
-        match first {
-            b'"' | b'\'' => _ = self.skip_string()?,
-            b'{' => descend(|| self.scan_container(b'}', node, depth))?,
-            b'[' => descend(|| self.scan_container(b']', node, depth))?,
-            b'a'..=b'z' => {
-                let word = ["null", "true", "false"].into_iter().find(|word| self.text[start..].starts_with(*word))?;
-                self.position += word.len();
+        let child = if closing == b']' {
+            node.and_then(|node| node.find(|step| *step == PathStep::Index(index)))
+        } else {
+            let key_start = token.0;
+            let (key_end, has_escapes) = skip_string(bytes, token)?;
+            token = skip_symbol(bytes, find_token(bytes, key_end)?, b':')?;
+            match node.filter(|_| token.1 != b'n') {
+                Some(node) if has_escapes => node.find_escaped_key(&text[key_start..]),
+                Some(node) => node.find_key(&bytes[key_start + 1..key_end - 1]),
+                None => None,
             }
-            _ => self.skip_number()?,
-        }
-        if let Some(node) = node {
-            for path in &node.paths {
-                self.values[*path].push(&self.text[start..self.position]);
-            }
-        }
-        Some(())
+        };
+        token = find_token(bytes, scan_value(text, token, child, depth + 1, values)?)?;
+        index += 1;
     }
+    Some(token.0 + 1)
+}
 
-    fn scan_container(&mut self, closing: u8, node: Option<&PathTrie<'_>>, depth: usize) -> Option<()> {
-        self.position += 1;
-        let mut index = 0;
-        while self.take_symbol(closing).is_none() {
-            (depth < MAX_DEPTH && (index == 0 || self.take_symbol(b',').is_some())).then_some(())?;
-            match closing {
-                b'}' => self.scan_member(node, depth + 1)?,
-                _ => self.scan_value(node.and_then(|node| node.find(PathStep::Index(index))), depth + 1)?,
-            }
-            index += 1;
-        }
-        Some(())
-    }
-
-    fn scan_member(&mut self, object: Option<&PathTrie<'_>>, depth: usize) -> Option<()> {
-        self.skip_whitespace();
-        let start = self.position;
-        let has_escapes = self.skip_string()?;
-        let node = object.and_then(|object| {
-            if !has_escapes {
-                return object.find(PathStep::Key(&self.text[start + 1..self.position - 1]));
-            }
-            let JsonValue::String(key) = JsonValue::parse(&self.text[start..], JsonSyntax::ControlCharacters)? else {
-                return None;
-            };
-            object.find(PathStep::Key(&key))
-        });
-
-        self.take_symbol(b':')?;
-        let is_null = self.skip_whitespace()? == b'n';
-        self.scan_value(node.filter(|_| !is_null), depth)
-    }
-
-    /// Skips a string, and returns whether it has escapes.
-    fn skip_string(&mut self) -> Option<bool> {
-        let quote = self.take_if(|byte| matches!(byte, b'"' | b'\''))?;
-        let mut has_escapes = false;
-        loop {
-            self.position += find_quote_or_backslash(&self.text.as_bytes()[self.position..], quote)?;
-            if self.take_if(|_| true)? == quote {
-                return Some(has_escapes);
-            }
-            has_escapes = true;
-            if self.take_if(|byte| b"\"'\\/bfnrtu".contains(&byte))? == b'u' {
-                for _ in 0..4 {
-                    self.take_if(|byte| byte.is_ascii_hexdigit())?;
-                }
-            }
+/// Also returns whether the string has escapes.
+#[inline(always)]
+fn skip_string(bytes: &[u8], token: Token) -> Option<(usize, bool)> {
+    let (start, quote @ (b'"' | b'\'')) = token else { return None };
+    // The processor predicts the end of a short string in this loop, whereas it must wait for the result of a search.
+    let mut position = start + 1;
+    for _ in 0..12 {
+        match *bytes.get(position)? {
+            b'\\' => break,
+            byte if byte == quote => return Some((position + 1, false)),
+            _ => position += 1,
         }
     }
+    skip_rest_of_string(bytes, position, quote)
+}
 
-    fn skip_number(&mut self) -> Option<()> {
-        self.take_if(|byte| byte == b'-');
-        if self.take_if(|byte| byte == b'0').is_none() {
-            self.skip_digits()?;
-        }
-        if self.take_if(|byte| byte == b'.').is_some() {
-            self.skip_digits()?;
-        }
-        if self.take_if(|byte| matches!(byte, b'e' | b'E')).is_some() {
-            self.take_if(|byte| matches!(byte, b'+' | b'-'));
-            self.skip_digits()?;
-        }
-        Some(())
+#[inline(never)]
+fn skip_rest_of_string(bytes: &[u8], mut position: usize, quote: u8) -> Option<(usize, bool)> {
+    let mut has_escapes = false;
+    loop {
+        position += find_quote_or_backslash(&bytes[position..], quote)?;
+        position += match &bytes[position..] {
+            [b'\\', b'"' | b'\'' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
+            [b'\\', b'u', digits @ ..] if digits.get(..4)?.iter().all(u8::is_ascii_hexdigit) => 6,
+            [b'\\', ..] => return None,
+            _ => return Some((position + 1, has_escapes)),
+        };
+        has_escapes = true;
     }
+}
 
-    fn skip_digits(&mut self) -> Option<()> {
-        let start = self.position;
-        while self.take_if(|byte| byte.is_ascii_digit()).is_some() {}
-        (self.position > start).then_some(())
+/// Skips a number after its sign.
+#[inline(always)]
+fn skip_number(bytes: &[u8], start: usize) -> Option<usize> {
+    let mut end = if *bytes.get(start)? == b'0' { start + 1 } else { skip_digits(bytes, start)? };
+    if bytes.get(end) == Some(&b'.') {
+        end = skip_digits(bytes, end + 1)?;
     }
+    match bytes[end..] {
+        [b'e' | b'E', b'+' | b'-', ..] => skip_digits(bytes, end + 2),
+        [b'e' | b'E', ..] => skip_digits(bytes, end + 1),
+        _ => Some(end),
+    }
+}
+
+#[inline(always)]
+fn skip_digits(bytes: &[u8], start: usize) -> Option<usize> {
+    let count = bytes[start..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    (count > 0).then_some(start + count)
 }
 
 /// Searches eight bytes at a time. Most strings are too short for a call of `memchr` to pay.
