@@ -5,6 +5,7 @@
 
 mod translation;
 
+use std::cell::{RefCell, RefMut};
 use std::ops::Range;
 
 use datafusion::common::{Result, plan_datafusion_err};
@@ -17,6 +18,8 @@ pub(crate) struct JavaRegex {
     /// The name of each of Java's groups, which may be empty, and its index in `regex`. The first is the whole match.
     groups: Vec<(String, usize)>,
     end_markers: Vec<usize>,
+    /// The groups of the latest match. Only one search at a time can use them.
+    locations: RefCell<CaptureLocations>,
 }
 
 impl JavaRegex {
@@ -39,7 +42,7 @@ impl JavaRegex {
     }
 
     pub(crate) fn matches<'t>(&self, text: &'t str) -> JavaMatches<'_, 't> {
-        JavaMatches { pattern: self, text, locations: self.regex.capture_locations(), next_start: 0 }
+        JavaMatches { pattern: self, text, locations: self.locations.borrow_mut(), next_start: 0 }
     }
 
     /// Splits a string as Spark's `split` does, into at most `limit` parts if that is positive.
@@ -61,7 +64,7 @@ impl JavaRegex {
 pub(crate) struct JavaMatches<'r, 't> {
     pattern: &'r JavaRegex,
     text: &'t str,
-    locations: CaptureLocations,
+    locations: RefMut<'r, CaptureLocations>,
     next_start: usize,
 }
 

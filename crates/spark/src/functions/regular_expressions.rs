@@ -16,17 +16,13 @@ pub(super) static FUNCTIONS: &[ScalarEntry] = &[
         .described("Whether a Java regular expression matches anywhere in a string."),
     strict("regexp_count(s, regex)", &[Text, Regex], INT, |r| value(compile(r.text(1))?.matches(r.text(0)).count())),
     strict("regexp_instr(s, regex)", &[Text, Regex], INT, find_position),
-    strict("regexp_substr(s, regex)", &[Text, Regex], STRING, |r| {
-        value(extract(r, 0, 1)?.pop().filter(|found| !found.is_empty()))
-    }),
+    strict("regexp_substr(s, regex)", &[Text, Regex], STRING, |r| value(extract_first(r, 0)?.filter(|found| !found.is_empty()))),
     strict("regexp_extract(s, regex[, group])", &[Text, Regex, Int], STRING, |r| {
-        value(extract(r, r.int_or(2, 1), 1)?.pop().unwrap_or_default())
+        value(extract_first(r, r.int_or(2, 1))?.unwrap_or_default())
     })
     .described("A group, by default group 1, of the first match of a Java regular expression, or the empty string."),
-    strict("regexp_extract_all(s, regex[, group])", &[Text, Regex, Int], STRINGS, |r| {
-        value(extract(r, r.int_or(2, 1), usize::MAX)?)
-    })
-    .described("A group, by default group 1, of every match of a Java regular expression."),
+    strict("regexp_extract_all(s, regex[, group])", &[Text, Regex, Int], STRINGS, |r| value(extract_all(r, r.int_or(2, 1))?))
+        .described("A group, by default group 1, of every match of a Java regular expression."),
     strict("regexp_replace(s, regex, replacement[, start])", &[Text, Regex, Text, Int], STRING, replace_all),
     strict("split(s, regex[, limit])", &[Text, Regex, Int], STRINGS, |r| value(compile(r.text(1))?.split(r.text(0), r.int(2))))
         .described("Splits a string at the matches of a Java regular expression."),
@@ -39,17 +35,27 @@ fn find_position<'a>(r: &Row<'a>) -> RowResult<'a> {
     value(found.map_or(0_usize, |found| r.text(0)[..found.start].chars().count() + 1))
 }
 
-/// Returns one group of the first `limit` matches.
-fn extract<'a>(r: &Row<'a>, group: i64, limit: usize) -> Result<Vec<&'a str>> {
+fn extract_first<'a>(r: &Row<'a>, group: i64) -> Result<Option<&'a str>> {
+    let regex = compile(r.text(1))?;
+    let mut matches = regex.matches(r.text(0));
+    matches.next().map(|_| Ok(matches.group(check_group(r, &regex, group)?))).transpose()
+}
+
+fn extract_all<'a>(r: &Row<'a>, group: i64) -> Result<Vec<&'a str>> {
     let regex = compile(r.text(1))?;
     let (mut matches, mut found) = (regex.matches(r.text(0)), Vec::new());
-    while found.len() < limit && matches.next().is_some() {
-        if !(0..=regex.group_count() as i64).contains(&group) {
-            return r.fail(format!("there is no group {group}; pass 0 as the third argument for the whole match"));
-        }
-        found.push(matches.group(group as usize));
+    while matches.next().is_some() {
+        found.push(matches.group(check_group(r, &regex, group)?));
     }
     Ok(found)
+}
+
+#[inline]
+fn check_group(r: &Row<'_>, regex: &JavaRegex, group: i64) -> Result<usize> {
+    if !(0..=regex.group_count() as i64).contains(&group) {
+        return r.fail(format!("there is no group {group}; pass 0 as the third argument for the whole match"));
+    }
+    Ok(group as usize)
 }
 
 fn replace_all<'a>(r: &Row<'a>) -> RowResult<'a> {

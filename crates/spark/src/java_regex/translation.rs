@@ -26,7 +26,8 @@ pub(super) fn translate(pattern: &str) -> Parsed<JavaRegex> {
     // The other lines of the crate's message quote the translated pattern, which the user has never seen.
     let regex = Regex::new(&parser.output)
         .map_err(|error| error.to_string().lines().next_back().unwrap_or_default().replace("error: ", ""))?;
-    Ok(JavaRegex { regex, is_empty: pattern.is_empty(), groups: parser.groups, end_markers: parser.end_markers })
+    let locations = regex.capture_locations().into();
+    Ok(JavaRegex { regex, locations, is_empty: pattern.is_empty(), groups: parser.groups, end_markers: parser.end_markers })
 }
 
 fn escape(c: char) -> String {
