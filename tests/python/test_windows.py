@@ -82,6 +82,13 @@ class Windows(QueryCase):
     def test_other_frames_match_duckdb_in_full_tier(self):
         self.check_frames(ROW_FRAMES[3:], PEER_WINDOWS[2:])
 
+    def test_prefix_sums_alternate_with_incremental_sums(self):
+        # One page has an infinity, and another has integers whose prefix sums would overflow.
+        x = "CASE WHEN id = 1500 THEN CAST('inf' AS DOUBLE) ELSE x END"
+        n = f"CASE id WHEN 2600 THEN {2**62} WHEN 2700 THEN {-(2**62)} ELSE n END"
+        for window in ["ORDER BY id ROWS BETWEEN 30 PRECEDING AND 2 FOLLOWING", "PARTITION BY id >> 9 ORDER BY id"]:
+            self.assert_matches_duckdb(select_over([f"sum({x})", f"avg({x})", f"sum({n})", "count(n)"], window), SMALL)
+
     def test_ranks_and_offsets_match_duckdb(self):
         ranks = ["rank()", "dense_rank()", "percent_rank()", "cume_dist()"]
         self.assert_matches_duckdb(select_over(ranks, "PARTITION BY k ORDER BY rare"), SMALL)

@@ -109,8 +109,15 @@ fn to_integers(column: &ArrayRef) -> Result<Int64Array> {
 /// Converts a sorted column to ascending positions, to which any offset can be added without overflow.
 fn decode_positions(column: &ArrayRef, options: SortOptions) -> Result<Vec<i128>> {
     let null = if options.nulls_first { -NULL_POSITION } else { NULL_POSITION };
-    let sign = if options.descending { -1 } else { 1 };
-    Ok(to_integers(column)?.iter().map(|value| value.map_or(null, |value| sign * i128::from(value))).collect())
+    let integers = to_integers(column)?;
+    let mut positions: Vec<i128> = integers.values().iter().map(|value| i128::from(*value)).collect();
+    if options.descending {
+        positions.iter_mut().for_each(|position| *position = -*position);
+    }
+    if let Some(nulls) = integers.nulls() {
+        (!nulls.inner()).set_indices().for_each(|row| positions[row] = null);
+    }
+    Ok(positions)
 }
 
 fn decode_scalars(column: &ArrayRef) -> Result<Vec<ScalarValue>> {
@@ -299,14 +306,17 @@ impl EdgeFinder {
             FrameEdge::Position { group, offset, options } => {
                 let [current, probe] = &mut self.positions;
                 let decode = |column: &ArrayRef| decode_positions(column, *options);
-                for (row, partition) in rows {
+                let mut bound = self.bound;
+                bounds.resize(partitions.len(), 0);
+                for (result, (row, partition)) in bounds.iter_mut().zip(rows) {
                     let limit = shift_position(*current.get(buffer, *group, row, decode)?, *offset) + i128::from(self.is_end);
-                    self.bound = self.bound.max(partition.start);
-                    while self.bound < partition.end && *probe.get(buffer, *group, self.bound, decode)? < limit {
-                        self.bound += 1;
+                    bound = bound.max(partition.start);
+                    while bound < partition.end && *probe.get(buffer, *group, bound, decode)? < limit {
+                        bound += 1;
                     }
-                    bounds.push(self.bound);
+                    *result = bound;
                 }
+                self.bound = bound;
             }
             FrameEdge::Value { group, distance, is_preceding, options } => {
                 let [current, probe] = &mut self.values;

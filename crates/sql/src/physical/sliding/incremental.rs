@@ -1,4 +1,6 @@
 //! Incremental evaluation of window aggregates, which are updated as rows enter and leave a frame.
+//!
+//! Counts, sums and means of short frames are instead differences of prefix sums, which have the same bits.
 
 use std::ops::Range;
 
@@ -6,7 +8,10 @@ use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take;
 use datafusion::common::Result;
 
+use super::calls::AggregateMethod;
 use super::frames::FrameBounds;
+use super::positional::concat_parts;
+use super::range_aggregates::RangeAggregator;
 use super::row_buffer::RowBuffer;
 
 /// The size of the lists or strings at which an output batch ends.
@@ -43,14 +48,21 @@ pub(super) struct IncrementalEvaluator {
     aggregate: Box<dyn RollingAggregate>,
     group: usize,
     retracts: bool,
+    /// The method of the aggregate, if prefix sums may replace it.
+    prefix_method: Option<AggregateMethod>,
     /// The frame that the aggregate covers.
     current: FrameBounds,
     loaded_pages: [Range<usize>; 2],
 }
 
 impl IncrementalEvaluator {
-    pub(super) fn new(aggregate: Box<dyn RollingAggregate>, group: usize, retracts: bool) -> Self {
-        Self { aggregate, group, retracts, current: FrameBounds::default(), loaded_pages: Default::default() }
+    pub(super) fn new(
+        aggregate: Box<dyn RollingAggregate>,
+        group: usize,
+        retracts: bool,
+        prefix_method: Option<AggregateMethod>,
+    ) -> Self {
+        Self { aggregate, group, retracts, prefix_method, current: FrameBounds::default(), loaded_pages: Default::default() }
     }
 
     pub(super) fn first_needed_row(&self) -> usize {
@@ -59,6 +71,9 @@ impl IncrementalEvaluator {
 
     /// Returns the results of the frames. If these are large, it stops early, after at least one frame.
     pub(super) fn evaluate(&mut self, buffer: &RowBuffer, frames: &[FrameBounds]) -> Result<ArrayRef> {
+        if let Some(results) = self.subtract_prefixes(buffer, frames)? {
+            return Ok(results);
+        }
         let mut indices: Vec<u32> = Vec::with_capacity(frames.len());
         let mut emitted = 0;
         let mut value_bytes = 0;
@@ -84,6 +99,30 @@ impl IncrementalEvaluator {
         }
         let results = self.aggregate.finish()?;
         Ok(if results.len() == indices.len() { results } else { take(&results, &UInt32Array::from(indices), None)? })
+    }
+
+    /// Returns `None` if the frames cover many more rows than they have results, or if their values do not suit prefix sums.
+    fn subtract_prefixes(&mut self, buffer: &RowBuffer, frames: &[FrameBounds]) -> Result<Option<ArrayRef>> {
+        let (Some(method), [first, .., last]) = (self.prefix_method, frames) else { return Ok(None) };
+        if first.start < self.first_needed_row() || !(1..=2 * frames.len()).contains(&(last.end - first.start)) {
+            return Ok(None);
+        }
+        let mut parts = Vec::new();
+        let mut row = first.start;
+        while row < last.end {
+            let end = buffer.page_rows(row)?.end.min(last.end);
+            parts.push(buffer.read_slice(self.group, row..end)?);
+            row = end;
+        }
+        let shift = |frame: &FrameBounds| FrameBounds { start: frame.start - first.start, end: frame.end - first.start };
+        let frames: Vec<_> = frames.iter().map(shift).collect();
+        let results = RangeAggregator::new(&concat_parts(&parts)?).subtract_prefixes(method, &frames);
+        if results.is_some() {
+            // An empty frame makes the next update clear the aggregate.
+            self.current = FrameBounds { start: last.start, end: last.start };
+            self.loaded_pages = Default::default();
+        }
+        Ok(results)
     }
 
     #[inline]

@@ -12,8 +12,8 @@ use datafusion::logical_expr::EmitTo;
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
 use datafusion::physical_plan::aggregates::order::GroupOrdering;
 
-/// The maximum number of keys for which the direct-mapped cache is used. A larger one would not fit in the CPU cache.
-const MAX_CACHED_KEYS: usize = 1 << 16;
+/// The maximum number of keys for which the direct-mapped cache is used. It then takes 16 MiB, of which close keys touch a quarter.
+const MAX_CACHED_KEYS: usize = 1 << 18;
 /// The number of cache slots per key.
 const SLOTS_PER_KEY: usize = 4;
 /// The ID that marks an empty slot or a cache miss.
@@ -106,10 +106,10 @@ mod tests {
     fn keys_with_equal_low_bits_get_different_ids() {
         let mut interner = KeyInterner::new(Arc::new(Schema::new(vec![Field::new("key", DataType::Int64, true)]))).unwrap();
         let colliding = || [0, 1 << 40, i64::MIN, -1, i64::MAX, 7, 0, 1 << 40].map(Some).to_vec();
-        let batches = [colliding(), colliding(), vec![Some(7), None], colliding(), (0..70_000).map(Some).collect(), colliding()];
+        let batches = [colliding(), colliding(), vec![Some(7), None], colliding(), (0..270_000).map(Some).collect(), colliding()];
         let ids: Vec<Vec<u32>> =
             batches.iter().map(|keys| interner.intern(&[Arc::new(Int64Array::from(keys.clone()))]).unwrap()).collect();
-        assert_eq!(interner.len(), 70_005);
+        assert_eq!(interner.len(), 270_005);
         let keys = interner.into_keys().unwrap().remove(0);
         for (batch, ids) in batches.iter().zip(ids) {
             let decoded_keys = take(&keys, &UInt32Array::from(ids), None).unwrap();

@@ -56,11 +56,13 @@ impl<'a> RangeAggregator<'a> {
             AggregateMethod::Exact(AggregateStatistic::Mean) => {
                 self.sums(frames, |sums, frame| sums.sum_divided_by(frame.start..frame.end, self.count(frame).max(1)))
             }
+            AggregateMethod::IntegerSum => self.integer_sums(frames),
             _ => None,
         }
     }
 
     /// Returns the number of non-null values in the frame.
+    #[inline]
     fn count(&self, frame: &FrameBounds) -> u64 {
         self.nulls.as_ref().map_or((frame.end - frame.start) as u64, |(_, prefix_counts)| {
             u64::from(prefix_counts[frame.end] - prefix_counts[frame.start])
@@ -93,6 +95,19 @@ impl<'a> RangeAggregator<'a> {
             frames.iter().map(|frame| value(prefix_sums, frame)).collect(),
             self.result_nulls(frames),
         )))
+    }
+
+    /// Returns `None` unless the values are 64-bit integers of which no sum can overflow.
+    fn integer_sums(&self, frames: &[FrameBounds]) -> Option<ArrayRef> {
+        let values = self.column.as_primitive_opt::<Int64Type>()?.values();
+        let mut prefix_sums = self.fill_nulls([&values[..], &[0]].concat(), 0);
+        prefix_sums.iter().try_fold(0_i64, |total, value| total.checked_add_unsigned(value.unsigned_abs()))?;
+        let mut total = 0;
+        for value in &mut prefix_sums {
+            total += std::mem::replace(value, total);
+        }
+        let sums = frames.iter().map(|frame| prefix_sums[frame.end] - prefix_sums[frame.start]);
+        Some(Arc::new(Int64Array::new(sums.collect(), self.result_nulls(frames))))
     }
 
     /// Returns the minimum or the maximum of each frame.

@@ -16,7 +16,7 @@ use super::incremental::{FrameSide, IncrementalEvaluator, RollingAggregate};
 use super::multiset::SpillingMultiset;
 use super::order_statistics::{EncodedPage, RollingOrderStatistic};
 use super::resources::{UNRESERVED_BYTES, WindowResources};
-use crate::functions::aggregates::statistic::{AccumulatorFactory, AccumulatorSums, FinalizeFn};
+use crate::functions::aggregates::statistic::{AccumulatorFactory, AccumulatorSums, AggregateStatistic, FinalizeFn};
 use crate::value_size::measure_rows;
 
 /// The most that an accumulator is assumed to need per row, besides the row's values.
@@ -57,7 +57,13 @@ pub(super) fn create_evaluator(
         let values = SpillingMultiset::new(name, resources.clone());
         aggregate = Box::new(DistinctFilter { pages: Default::default(), values, inner: aggregate });
     }
-    Ok(IncrementalEvaluator::new(aggregate, group, call.retracts))
+    let has_prefix_sums = match call.method {
+        AggregateMethod::Count => call.expr.expressions()[0].data_type(&call.input)?.is_primitive(),
+        AggregateMethod::IntegerSum => *call.expr.field().data_type() == DataType::Int64,
+        method => matches!(method, AggregateMethod::Exact(AggregateStatistic::Sum | AggregateStatistic::Mean)),
+    };
+    let prefix_method = (has_prefix_sums && !has_distinct_filter).then_some(call.method);
+    Ok(IncrementalEvaluator::new(aggregate, group, call.retracts, prefix_method))
 }
 
 fn skip_nulls(rows: Range<usize>, nulls: Option<&NullBuffer>) -> impl Iterator<Item = usize> {

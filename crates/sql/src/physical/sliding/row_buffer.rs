@@ -146,7 +146,7 @@ impl<T> Default for ColumnCursor<T> {
 }
 
 impl<T> ColumnCursor<T> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(
         &mut self,
         buffer: &RowBuffer,
@@ -155,10 +155,23 @@ impl<T> ColumnCursor<T> {
         decode: impl FnOnce(&ArrayRef) -> Result<Vec<T>>,
     ) -> Result<&T> {
         if row.wrapping_sub(self.start) >= self.values.len() {
-            let (rows, columns) = buffer.read(group, row)?;
-            self.values = decode(&columns[0])?;
-            self.start = rows.start;
+            self.load(buffer, group, row, decode)?;
         }
         Ok(&self.values[row - self.start])
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn load(
+        &mut self,
+        buffer: &RowBuffer,
+        group: usize,
+        row: usize,
+        decode: impl FnOnce(&ArrayRef) -> Result<Vec<T>>,
+    ) -> Result<()> {
+        let (rows, columns) = buffer.read(group, row)?;
+        self.values = decode(&columns[0])?;
+        self.start = rows.start;
+        Ok(())
     }
 }
