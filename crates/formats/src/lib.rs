@@ -8,6 +8,7 @@ pub mod convert;
 pub mod delta;
 pub mod encoding;
 pub mod formats;
+pub mod gather;
 pub mod hive_paths;
 mod inference_cache;
 mod legacy_calendar;

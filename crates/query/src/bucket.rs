@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array, UInt64Array};
-use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::hash_utils::create_hashes;
 use datafusion::common::{DataFusionError, Result};
@@ -29,6 +28,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Par
 use futures::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};
 use sheaf_dataset::sink::{self, RowOrdering};
+use sheaf_formats::gather::take_rows;
 use sheaf_sql::unary;
 use sheaf_sql::unary::unknown_partitioning;
 
@@ -79,7 +79,7 @@ impl BucketSpec {
         if self.committed.is_empty() && groups.is_sorted() {
             return Ok(bucketed);
         }
-        Ok(take_record_batch(&bucketed, &self.rows_by_group(&groups))?)
+        Ok(take_rows(&bucketed, &self.rows_by_group(&groups))?)
     }
 
     /// Returns the values of the bucket column.

@@ -7,23 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
-use arrow::compute::{concat_batches, interleave_record_batch};
+use arrow::compute::concat_batches;
 use arrow::datatypes::{SchemaRef, UInt64Type};
 use datafusion::common::Result;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::execution::spill_file::SpillFile;
+use sheaf_formats::gather::{RowPosition, gather_rows};
 use sheaf_sql::spill_file::{SegmentWriter, SpillSegment};
 
 use super::bucket::to_sort_group;
 use super::external_sort::{MAX_SORT_BYTES, sort_bytes, spill_batch_rows};
-
-/// The average length at which runs of consecutive rows are cheaper to copy as slices than row by row.
-const MIN_RUN_ROWS: usize = 64;
-
-/// The position of a row in memory: the index of its batch, and its row number.
-type RowPosition = (usize, usize);
 
 /// The rows of one bucket, with the bucket column and in no particular order.
 pub(super) enum BucketRows {
@@ -106,15 +101,8 @@ impl BucketBuffer {
         }
         let mut batches = match self.positions.get(&bucket) {
             None => Vec::new(),
-            Some(positions) => {
-                let runs = || positions.chunk_by(|a, b| (a.0, a.1 + 1) == *b);
-                if self.positions.len() == 1 || runs().count() * MIN_RUN_ROWS <= positions.len() {
-                    let slice = |run: &[RowPosition]| self.batches[run[0].0].slice(run[0].1, run.len());
-                    runs().map(slice).collect()
-                } else {
-                    vec![interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), positions)?]
-                }
-            }
+            Some(_) if self.positions.len() == 1 => self.batches.clone(),
+            Some(positions) => vec![gather_rows(&self.batches, positions)?],
         };
         for segment in self.spilled.get(&bucket).into_iter().flatten() {
             for batch in segment.read()? {
@@ -152,7 +140,7 @@ impl BucketBuffer {
                 positions
                     .entry(to_sort_group(same_bucket[0]))
                     .or_default()
-                    .extend((first_row..first_row + same_bucket.len()).map(|row| (batch_index, row)));
+                    .extend((first_row..first_row + same_bucket.len()).map(|row| (batch_index as u32, row as u32)));
                 first_row += same_bucket.len();
             }
         }
@@ -166,13 +154,12 @@ impl BucketBuffer {
         }
         let file = self.file.take().map_or_else(|| self.disk.create_tmp_file("rows of buckets"), Ok)?;
         let positions = if self.positions.is_empty() { self.positions_by_bucket() } else { std::mem::take(&mut self.positions) };
-        let batches: Vec<&RecordBatch> = self.batches.iter().collect();
         let batch_rows = spill_batch_rows(self.budget, self.bytes, self.rows);
         for (bucket, positions) in positions {
             let mut writer = SegmentWriter::new(&file, &self.schema)?;
             // Gathering visits every batch, so it is done for several output batches at a time.
             for positions in positions.chunks(16 * batch_rows) {
-                writer.write(&interleave_record_batch(&batches, positions)?, batch_rows)?;
+                writer.write(&gather_rows(&self.batches, positions)?, batch_rows)?;
             }
             self.spilled.entry(bucket).or_default().push(writer.finish()?);
         }

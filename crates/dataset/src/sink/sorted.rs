@@ -8,7 +8,8 @@ use std::cmp::Ordering;
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::buffer::ScalarBuffer;
-use arrow::compute::{concat_batches, interleave_record_batch, take_record_batch};
+use arrow::compute::{concat_batches, interleave_record_batch};
+use sheaf_formats::gather::take_rows;
 use sheaf_formats::rowid::RowValues;
 use sheaf_numeric::hash::ValueHasher;
 use sheaf_storage::error::DataError;
@@ -39,7 +40,7 @@ impl SortedRows {
         let bucket_hashes =
             if ordering.query_id_column.is_some() { reorder(&unsorted.bucket_hashes) } else { sorted_hashes.clone() };
         Ok(Self {
-            batch: take_record_batch(&unsorted.batch, &sort_indices).map_err(sink_error)?,
+            batch: take_rows(&unsorted.batch, &sort_indices).map_err(sink_error)?,
             bucket_hashes,
             sort_hashes: sorted_hashes,
         })
@@ -133,12 +134,12 @@ pub fn sort_by_hash_prefix(batch: &RecordBatch, prefixes: &[u64], ordering: &Row
 
     // The tied rows of all prefixes are sorted together, and then take each other's places.
     let tied_keys: Vec<u64> = find_ties(&mut keys).flatten().map(|key| *key).collect();
-    let tied_rows = take_record_batch(batch, &to_row_numbers(&tied_keys)).map_err(sink_error)?;
+    let tied_rows = take_rows(batch, &to_row_numbers(&tied_keys)).map_err(sink_error)?;
     let order = SortedRows::from_sorted(tied_rows, ordering)?.find_order()?;
     for (key, index) in find_ties(&mut keys).flatten().zip(order.values().iter()) {
         *key = tied_keys[*index as usize];
     }
-    take_record_batch(batch, &to_row_numbers(&keys)).map_err(sink_error)
+    take_rows(batch, &to_row_numbers(&keys)).map_err(sink_error)
 }
 
 /// Returns ascending keys, each of which has a prefix in its high half and the row's number in its low half.

@@ -3,22 +3,40 @@
 //! The rows are encoded one partition at a time, so the memory does not depend on the number of partitions.
 
 use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasherDefault, Hasher};
 use std::ops::Range;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
-use arrow::compute::{cast, interleave_record_batch};
+use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use sheaf_formats::batches::BATCH_ROWS;
+use sheaf_formats::gather::{RowPosition, gather_rows, take_rows};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::layout::PartitionValues;
 
 /// The average length at which runs of consecutive rows are cheaper to encode as slices than to copy.
 const MIN_RUN_ROWS: usize = 1024;
 
-/// The position of a row: the index of its batch, and its row number.
-type RowPosition = (u32, u32);
+/// Hashes a key several times as fast as the default hasher.
+#[derive(Default)]
+struct KeyHasher(u64);
+
+impl Hasher for KeyHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 ^= xxh3_64(bytes);
+    }
+
+    fn write_usize(&mut self, length: usize) {
+        self.0 ^= length as u64;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
 
 /// Rows that are grouped by partition.
 #[derive(Default)]
@@ -29,7 +47,7 @@ pub(super) struct PartitionBuffer {
     /// The index of each partition in `positions`.
     by_values: BTreeMap<PartitionValues, usize>,
     /// The same indexes by Arrow's row format, in which null and the empty string are two keys.
-    by_key: HashMap<Box<[u8]>, usize>,
+    by_key: HashMap<Box<[u8]>, usize, BuildHasherDefault<KeyHasher>>,
     pub(super) rows: usize,
     /// The size of the values and their positions.
     pub(super) bytes: usize,
@@ -37,7 +55,7 @@ pub(super) struct PartitionBuffer {
 
 impl PartitionBuffer {
     /// Adds rows, with the values of their partition columns.
-    pub(super) fn push(&mut self, batch: RecordBatch, partition_columns: &[ArrayRef]) -> Result<(), ArrowError> {
+    pub(super) fn push(&mut self, mut batch: RecordBatch, partition_columns: &[ArrayRef]) -> Result<(), ArrowError> {
         let batch_index = self.batches.len() as u32;
         if partition_columns.is_empty() {
             let partition = self.find_partition(&[], 0)?;
@@ -45,17 +63,31 @@ impl PartitionBuffer {
         } else {
             let fields = partition_columns.iter().map(|column| SortField::new(column.data_type().clone())).collect();
             let keys = RowConverter::new(fields)?.convert_columns(partition_columns)?;
-            let mut partition = 0;
+            // The partitions of this batch, each with the number of its earlier rows.
+            let mut extended = Vec::new();
             for (row, key) in keys.iter().enumerate() {
-                if row == 0 || key != keys.row(row - 1) {
-                    if let Some(known) = self.by_key.get(key.data()) {
-                        partition = *known;
-                    } else {
-                        partition = self.find_partition(partition_columns, row)?;
-                        self.by_key.insert(key.data().into(), partition);
-                    }
+                let partition = if let Some(known) = self.by_key.get(key.data()) {
+                    *known
+                } else {
+                    let partition = self.find_partition(partition_columns, row)?;
+                    self.by_key.insert(key.data().into(), partition);
+                    partition
+                };
+                let positions = &mut self.positions[partition];
+                if positions.last().is_none_or(|(batch, _)| *batch != batch_index) {
+                    extended.push((partition, positions.len()));
                 }
-                self.positions[partition].push((batch_index, row as u32));
+                positions.push((batch_index, row as u32));
+            }
+
+            // Group the rows while the batch is in the cache, so that a partition is later copied in runs.
+            let mut order = Vec::with_capacity(batch.num_rows());
+            for (partition, start) in extended {
+                let moves = self.positions[partition][start..].iter_mut().zip(order.len() as u32..batch.num_rows() as u32);
+                order.extend(moves.map(|((_, row), new_row)| std::mem::replace(row, new_row)));
+            }
+            if !order.is_sorted() {
+                batch = take_rows(&batch, &order.into())?;
             }
         }
 
@@ -89,13 +121,7 @@ impl PartitionBuffer {
         if self.positions.len() == 1 || runs().nth(positions.len() / MIN_RUN_ROWS).is_none() {
             return Ok(runs().map(|run| self.batches[run[0].0 as usize].slice(run[0].1 as usize, run.len())).collect());
         }
-
-        let batches: Vec<&RecordBatch> = self.batches.iter().collect();
-        let copy = |positions: &[RowPosition]| {
-            let indices: Vec<(usize, usize)> = positions.iter().map(|(batch, row)| (*batch as usize, *row as usize)).collect();
-            interleave_record_batch(&batches, &indices)
-        };
-        positions.chunks(BATCH_ROWS).map(copy).collect()
+        positions.chunks(BATCH_ROWS).map(|positions| gather_rows(&self.batches, positions)).collect()
     }
 }
 

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt32Array};
-use arrow::compute::{cast, interleave, take};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::common::hash_utils::create_hashes;
@@ -15,6 +15,7 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 use futures::TryStreamExt;
+use sheaf_formats::gather::{RowPosition, gather_rows};
 
 /// The size in bytes beyond which rows are not collected into one batch.
 pub(crate) const MAX_BATCH_BYTES: usize = 2 << 20;
@@ -30,8 +31,8 @@ pub(crate) struct HashPartitioner {
     buffer_bytes: usize,
     batches: Vec<RecordBatch>,
     hashes: Vec<u64>,
-    /// For each partition, the batch number and the row number of its buffered rows.
-    rows: Vec<Vec<(usize, usize)>>,
+    /// The buffered rows of each partition.
+    rows: Vec<Vec<RowPosition>>,
     /// The partition that is returned next, and the number of its rows that have been returned.
     position: (usize, usize),
 }
@@ -63,7 +64,7 @@ impl HashPartitioner {
     pub(crate) async fn next_batch(&mut self) -> Result<Option<(usize, RecordBatch)>> {
         if let ([_], Some(input)) = (self.rows.as_slice(), &mut self.input) {
             let Some(batch) = input.try_next().await? else { return Ok(None) };
-            return Ok(Some((0, build_batch(&batch, batch.num_rows(), |column| Ok(Arc::clone(batch.column(column))))?)));
+            return Ok(Some((0, compact_batch(batch)?)));
         }
         loop {
             let (partition, start) = self.position;
@@ -72,7 +73,7 @@ impl HashPartitioner {
                 Some(remaining) => {
                     let end = start + remaining / remaining.div_ceil(self.batch_rows);
                     self.position = (partition, end);
-                    return Ok(Some((partition, gather_rows(&self.batches, &self.rows[partition][start..end])?)));
+                    return Ok(Some((partition, compact_batch(gather_rows(&self.batches, &self.rows[partition][start..end])?)?)));
                 }
                 None if self.input.is_some() => self.refill().await?,
                 None => return Ok(None),
@@ -100,7 +101,7 @@ impl HashPartitioner {
                 Some(batch) if batch.num_rows() == 0 => {}
                 Some(batch) => {
                     rows += batch.num_rows();
-                    bytes += count_batch_bytes(&batch)? + batch.num_rows() * size_of::<(usize, usize)>();
+                    bytes += count_batch_bytes(&batch)? + batch.num_rows() * size_of::<RowPosition>();
                     self.push(batch)?;
                 }
                 None => self.input = None,
@@ -120,29 +121,18 @@ impl HashPartitioner {
         let mask = partitions.is_power_of_two().then_some(partitions - 1);
         for (row, hash) in self.hashes.iter().enumerate() {
             let partition = mask.map_or_else(|| hash % partitions, |mask| hash & mask);
-            self.rows[partition as usize].push((self.batches.len(), row));
+            self.rows[partition as usize].push((self.batches.len() as u32, row as u32));
         }
         self.batches.push(batch);
         Ok(())
     }
 }
 
-fn gather_rows(batches: &[RecordBatch], rows: &[(usize, usize)]) -> Result<RecordBatch> {
-    if let [batch] = batches {
-        let indices = UInt32Array::from_iter_values(rows.iter().map(|(_, row)| *row as u32));
-        return build_batch(batch, rows.len(), |column| Ok(take(batch.column(column).as_ref(), &indices, None)?));
-    }
-    build_batch(&batches[0], rows.len(), |column| {
-        let arrays: Vec<&dyn Array> = batches.iter().map(|batch| batch.column(column).as_ref()).collect();
-        Ok(interleave(&arrays, rows)?)
-    })
-}
-
-/// Builds a batch of compact columns with the schema of `source`.
-fn build_batch(source: &RecordBatch, rows: usize, column: impl Fn(usize) -> Result<ArrayRef>) -> Result<RecordBatch> {
-    let columns = (0..source.num_columns()).map(|index| compact(column(index)?)).collect::<Result<Vec<_>>>()?;
+fn compact_batch(batch: RecordBatch) -> Result<RecordBatch> {
+    let (schema, columns, rows) = batch.into_parts();
+    let columns = columns.into_iter().map(compact).collect::<Result<Vec<_>>>()?;
     let options = RecordBatchOptions::new().with_row_count(Some(rows)).with_match_field_names(false);
-    Ok(RecordBatch::try_new_with_options(source.schema(), columns, &options)?)
+    Ok(RecordBatch::try_new_with_options(schema, columns, &options)?)
 }
 
 /// Drops the strings that no row of a view or dictionary array refers to.

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
-use arrow::compute::{concat, take_record_batch};
+use arrow::compute::concat;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::Result;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use sheaf_formats::batches::new_batch;
+use sheaf_formats::gather::take_rows;
 
 use crate::bundle_schema::flat_fields;
 use crate::value_size::measure_rows;
@@ -107,7 +108,7 @@ impl Selection {
         let total = self.indices.len();
         (0..total).step_by(step).map(move |start| {
             let indices = self.indices.slice(start, step.min(total - start));
-            Ok(take_record_batch(&self.rows, &indices)?)
+            Ok(take_rows(&self.rows, &indices)?)
         })
     }
 }
