@@ -91,8 +91,9 @@ class FunctionMemory(Case):
         cls.cluster = cls.enterClassContext(StandingCluster(cls.folder))
 
     def create_table(self, table):
-        path, rows = self.folder / f"{table}.parquet", ROWS[table]
+        path = self.folder / f"{table}.parquet"
         if not path.exists():
+            rows = ROWS[table]
             random, number = np.random.default_rng(1), np.arange(rows)
             columns = {"even": number % KEYS, "hot": np.where(number % 10, 0, number // 10 % KEYS)}
             columns |= {"x": random.random(rows), "y": random.integers(rows, size=rows)}
@@ -136,7 +137,7 @@ class FunctionMemory(Case):
         rows = f"SELECT {columns} FROM (SELECT *, {key} AS k FROM {table}) t {'GROUP BY k' if is_grouped else ''}"
         code, output, errors = self.run_within_limit(f"SELECT count(*) AS n, {maxima} FROM ({rows}) r", table)
 
-        if code and is_collector and key == "hot" and (is_grouped or "ROWS" not in window):
+        if code and is_collector and key == "hot" and (is_grouped or "UNBOUNDED" in window):
             self.assertIn(get_name(family[0]), errors)
             self.assertIn("memory", errors)
             return
@@ -161,10 +162,22 @@ class FunctionMemory(Case):
 
     def test_whole_partitions(self):
         self.check_all(AGGREGATES, "PARTITION BY k")
-        self.check_all([[call] for call in COLLECTORS], "PARTITION BY k", keys=["hot"])
-        self.check_all(
-            [POSITIONS], "PARTITION BY k ORDER BY x ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
-        )
+        ordered = "PARTITION BY k ORDER BY x ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
+        self.check_all([POSITIONS], ordered)
+        self.check_all([[call] for call in COLLECTORS], ordered, keys=["hot"])
+
+    def test_one_large_value_is_copied_to_every_row(self):
+        texts = ["z" * 300_000, *["a"] * 2999]
+        pq.write_table(pa.table({"id": range(3000), "text": texts}), self.folder / "outlier.parquet")
+        for rows in [
+            "SELECT first_value(text) OVER (ORDER BY id) AS v FROM outlier",
+            "SELECT max(text) OVER (ORDER BY id) AS v FROM outlier",
+            "SELECT b.text AS v FROM outlier a ASOF JOIN (SELECT * FROM outlier WHERE id = 0) b ON a.id >= b.id",
+        ]:
+            with self.subTest(rows):
+                code, output, errors = self.run_within_limit(f"SELECT sum(length(v)) AS n FROM ({rows}) r", "outlier")
+                self.assertEqual(code, 0, errors)
+                self.assertEqual(json.loads(output), {"n": 3000 * 300_000})
 
     def test_running_frames(self):
         self.check_all([RANKS, OFFSETS, POSITIONS, *INCREMENTAL], "PARTITION BY k ORDER BY x")

@@ -104,6 +104,32 @@ class Windows(QueryCase):
         expected = self.query(f"SELECT i, {', '.join(calls)} FROM {frames} GROUP BY i ORDER BY i")
         self.assertEqual(found.to_pydict(), expected.rename_columns(found.column_names).to_pydict())
 
+    def check_against_join(self, table, window, condition):
+        calls = ["count(id)", "sum(id)", "min(id)", "max(id)", "median(id * 1e0)", "avg(id * 1e0)"]
+        frames = f"(SELECT id AS i, v AS own FROM {table}) a LEFT JOIN {table} ON {condition}"
+        expected = f"SELECT i, {', '.join(calls)} FROM {frames} OR (v IS NULL AND own IS NULL) GROUP BY i"
+        self.assert_matches_duckdb(select_over(calls, window, table), duckdb_sql=expected)
+
+    def test_frames_of_months_move_back_at_the_end_of_a_month(self):
+        times = np.datetime64("2026-01-25", "us") + np.arange(300) * np.timedelta64(6, "h")
+        self.create_table("hours", {"id": range(300), "v": times})
+        month = "INTERVAL '1 month'"
+        for order, frame, condition in [
+            ("v", f"{month} PRECEDING AND CURRENT ROW", f"v BETWEEN own - {month} AND own"),
+            ("v", f"UNBOUNDED PRECEDING AND {month} FOLLOWING", f"v <= own + {month}"),
+            ("v DESC", f"{month} PRECEDING AND {month} FOLLOWING", f"v BETWEEN own - {month} AND own + {month}"),
+        ]:
+            self.check_against_join("hours", f"ORDER BY {order} RANGE BETWEEN {frame}", condition)
+
+    def test_frames_can_reach_beyond_the_range_of_their_type(self):
+        self.create_table("bytes", {"id": range(8), "v": pa.array([0, 1, 2, 3, 7, 254, 255, None], pa.uint8())})
+        for order, frame, condition in [
+            ("v NULLS FIRST", "5 PRECEDING AND 2 PRECEDING", "own::INT - v BETWEEN 2 AND 5"),
+            ("v NULLS LAST", "1 FOLLOWING AND 5 FOLLOWING", "v::INT - own BETWEEN 1 AND 5"),
+            ("v DESC NULLS LAST", "2 FOLLOWING AND 5 FOLLOWING", "own::INT - v BETWEEN 2 AND 5"),
+        ]:
+            self.check_against_join("bytes", f"ORDER BY {order} RANGE BETWEEN {frame}", condition)
+
     def test_equivalent_calls_are_computed_once(self):
         sql = select_over(["min(n)", "any_value(n)"], "PARTITION BY k")
         self.assert_matches_duckdb(sql, duckdb_sql=sql.replace("any_value", "min"))

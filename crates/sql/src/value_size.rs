@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use arrow::array::{Array, AsArray};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{ArrowNativeType, DataType};
 
 /// The size of a view, which also stands for the types that are not measured.
@@ -33,4 +33,15 @@ pub(crate) fn measure_rows(array: &dyn Array, rows: Range<usize>) -> usize {
         other => return rows.len() * other.primitive_width().unwrap_or(DEFAULT_BYTES),
     };
     content + rows.len() * size_of::<i32>()
+}
+
+/// Returns how many rows a batch may have if each is a copy of the largest values of these columns.
+pub(crate) fn count_allowed_copies(columns: &[ArrayRef]) -> usize {
+    const MAX_BATCH_BYTES: usize = 8 << 20;
+    let measure_largest = |column: &ArrayRef| match column.data_type() {
+        DataType::Utf8 => column.as_string::<i32>().offsets().lengths().max(),
+        other if other.is_primitive() => other.primitive_width(),
+        _ => (0..column.len()).map(|row| measure_rows(column, row..row + 1)).max(),
+    };
+    MAX_BATCH_BYTES.div_ceil(columns.iter().filter_map(measure_largest).sum::<usize>().max(1))
 }

@@ -11,12 +11,13 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
-use futures::StreamExt;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 
 use super::sort::buffer::compact_views;
 use crate::asof_value::{NAME, find_partners};
 use crate::plan_rewriting::window_function_name;
 use crate::unary;
+use crate::value_size::count_allowed_copies;
 
 /// Returns the streaming operator for a window of `asof_value` calls.
 pub(super) fn substitute_asof_window(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
@@ -47,8 +48,12 @@ impl AsofExec {
     }
 
     /// Appends the carried values. `last_right_row` has the operands of that row, and is empty before the first one.
-    fn append_values(&self, batch: &RecordBatch, last_right_row: &mut Vec<ArrayRef>) -> Result<RecordBatch> {
-        let operands = self.operands.iter().map(|operand| operand.evaluate(batch)?.into_array(batch.num_rows()));
+    fn append_values(
+        &self,
+        batch: RecordBatch,
+        last_right_row: &mut Vec<ArrayRef>,
+    ) -> Result<impl Stream<Item = Result<RecordBatch>> + use<>> {
+        let operands = self.operands.iter().map(|operand| operand.evaluate(&batch)?.into_array(batch.num_rows()));
         let mut operands = operands.collect::<Result<Vec<_>>>()?;
         for (operand, earlier) in operands.iter_mut().zip(&*last_right_row) {
             *operand = concat(&[earlier.as_ref(), operand.as_ref()])?;
@@ -65,9 +70,14 @@ impl AsofExec {
             *last_right_row = operands.iter().map(|operand| compact_views(&operand.slice(row, 1))).collect();
         }
 
-        let mut columns = batch.columns().to_vec();
-        columns.extend(take_arrays(values, &partners.slice(rows - batch.num_rows(), batch.num_rows()), None)?);
-        Ok(RecordBatch::try_new(self.schema(), columns)?)
+        let (schema, values) = (self.schema(), values.to_vec());
+        let max_rows = count_allowed_copies(&values);
+        Ok(stream::iter((0..batch.num_rows()).step_by(max_rows)).map(move |start| -> Result<RecordBatch> {
+            let count = max_rows.min(batch.num_rows() - start);
+            let mut columns = batch.slice(start, count).columns().to_vec();
+            columns.extend(take_arrays(&values, &partners.slice(rows - batch.num_rows() + start, count), None)?);
+            Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
+        }))
     }
 }
 
@@ -87,7 +97,7 @@ impl ExecutionPlan for AsofExec {
     fn execute(&self, index: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let operator = self.clone();
         let mut last_right_row = Vec::new();
-        let rows = self.input.execute(index, context)?.map(move |batch| operator.append_values(&batch?, &mut last_right_row));
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
+        let rows = self.input.execute(index, context)?.map(move |batch| operator.append_values(batch?, &mut last_right_row));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows.try_flatten())))
     }
 }

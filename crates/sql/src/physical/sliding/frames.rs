@@ -1,7 +1,8 @@
 //! Window frames: finds the row range of each row's frame.
 //!
 //! Integers, dates and timestamps of `ORDER BY` are converted to integer *positions*, and so are the peer groups of any
-//! other order. Because the rows are sorted, all frames are found with two pointers that only move forward.
+//! other order. Because the rows are sorted, all frames are found with two pointers that move forward. Only a calendar
+//! interval can move them back: a month before March 29, 00:00 is earlier than a month before March 28, 18:00.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -146,6 +147,10 @@ pub(super) enum FrameEdge {
 }
 
 impl FrameEdge {
+    fn can_move_back(&self) -> bool {
+        matches!(self, Self::Value { distance, .. } if matches!(distance.data_type(), DataType::Interval(_)))
+    }
+
     /// Returns the edge of the peer group that is `offset` groups away.
     pub(super) fn peers<'a>(
         keys: impl Iterator<Item = &'a Arc<dyn PhysicalExpr>>,
@@ -196,6 +201,11 @@ pub(super) struct Frame {
 }
 
 impl Frame {
+    /// Returns whether a bound can decrease from one row to the next.
+    pub(super) fn can_move_back(&self) -> bool {
+        self.start.can_move_back() || self.end.can_move_back()
+    }
+
     /// Converts the frame of a call, and adds the column groups that it needs. Returns `None` if it is malformed.
     pub(super) fn from_call(call: &dyn WindowExpr, input: &Schema, groups: &mut Vec<ColumnGroup>) -> Option<Self> {
         let frame = call.get_window_frame();
@@ -206,7 +216,7 @@ impl Frame {
     }
 }
 
-/// The half-open row range of a frame or a partition. Neither bound ever decreases from one row to the next.
+/// The half-open row range of a frame or a partition. No evaluator sees a bound decrease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct FrameBounds {
     pub(super) start: usize,
@@ -216,6 +226,10 @@ pub(super) struct FrameBounds {
 impl FrameBounds {
     pub(super) fn rows(self) -> usize {
         self.end - self.start
+    }
+
+    pub(super) fn moves_back_from(self, previous: Self) -> bool {
+        self.start < previous.start || self.end < previous.end
     }
 }
 
@@ -231,6 +245,8 @@ impl FrameFinder {
             edge: edge.clone(),
             is_end,
             bound: 0,
+            partition_start: 0,
+            last_target: None,
             positions: Default::default(),
             values: Default::default(),
         };
@@ -260,6 +276,7 @@ impl FrameFinder {
     pub(super) fn first_needed_row(&self) -> usize {
         let needed_row = |finder: &EdgeFinder| match finder.edge {
             FrameEdge::Unbounded | FrameEdge::Rows(_) => usize::MAX,
+            _ if finder.edge.can_move_back() => finder.partition_start,
             FrameEdge::Position { .. } | FrameEdge::Value { .. } => finder.bound,
         };
         needed_row(&self.start).min(needed_row(&self.end))
@@ -271,14 +288,14 @@ fn shift_position(position: i128, offset: i64) -> i128 {
     if position.abs() == NULL_POSITION { position } else { position + i128::from(offset) }
 }
 
-/// Moves a value by a distance as DataFusion does. Returns `None` if that overflows.
+/// Moves a value by a distance. Returns `None` if that overflows.
 fn shift_value(value: &ScalarValue, distance: &ScalarValue, is_added: bool) -> Option<ScalarValue> {
     if value.is_null() {
         Some(value.clone())
     } else if is_added {
         value.add_checked(distance).ok()
     } else {
-        value.sub_checked(if value.is_unsigned() && value < distance { value } else { distance }).ok()
+        value.sub_checked(distance).ok()
     }
 }
 
@@ -287,6 +304,9 @@ struct EdgeFinder {
     is_end: bool,
     /// The bound of the previous row, from which a search continues.
     bound: usize,
+    /// The partition of the previous row, and its value after the distance was applied.
+    partition_start: usize,
+    last_target: Option<ScalarValue>,
     /// The cursors at the current row and at the bound.
     positions: [ColumnCursor<i128>; 2],
     values: [ColumnCursor<ScalarValue>; 2],
@@ -320,18 +340,31 @@ impl EdgeFinder {
             }
             FrameEdge::Value { group, distance, is_preceding, options } => {
                 let [current, probe] = &mut self.values;
+                let can_move_back = self.edge.can_move_back();
                 let last_skipped = if self.is_end { Ordering::Equal } else { Ordering::Less };
                 for (row, partition) in rows {
                     let value = current.get(buffer, *group, row, decode_scalars)?;
                     let target = shift_value(value, distance, *is_preceding == options.descending);
-                    self.bound = self.bound.max(if target.is_none() && !is_preceding { partition.end } else { partition.start });
-                    while target.is_some() && self.bound < partition.end {
-                        let candidate = std::slice::from_ref(probe.get(buffer, *group, self.bound, decode_scalars)?);
-                        if compare_rows(candidate, target.as_slice(), &[*options])? > last_skipped {
-                            break;
-                        }
+                    let compare = |candidate: &ScalarValue| match target {
+                        Some(_) => compare_rows(std::slice::from_ref(candidate), target.as_slice(), &[*options]),
+                        // A target that overflowed is beyond all values, but not beyond the nulls.
+                        None if candidate.is_null() => Ok(if options.nulls_first { Ordering::Less } else { Ordering::Greater }),
+                        None => Ok(if *is_preceding { Ordering::Greater } else { Ordering::Less }),
+                    };
+                    let mut is_skipped =
+                        |row| -> Result<bool> { Ok(compare(probe.get(buffer, *group, row, decode_scalars)?)? <= last_skipped) };
+
+                    self.bound = self.bound.max(partition.start);
+                    let moves_back =
+                        can_move_back && self.last_target.as_ref().map(compare).transpose()? == Some(Ordering::Greater);
+                    while moves_back && self.bound > partition.start && !is_skipped(self.bound - 1)? {
+                        self.bound -= 1;
+                    }
+                    while self.bound < partition.end && is_skipped(self.bound)? {
                         self.bound += 1;
                     }
+                    self.partition_start = partition.start;
+                    self.last_target = target;
                     bounds.push(self.bound);
                 }
             }

@@ -25,6 +25,7 @@ use super::positional::{RankEvaluator, ValueEvaluator};
 use super::resources::WindowResources;
 use super::rolling_aggregates::create_evaluator;
 use super::row_buffer::RowBuffer;
+use crate::value_size::count_allowed_copies;
 
 /// Returns a stream of the rows of the sorted `input` with the window results appended.
 pub(super) fn sliding_window_stream(
@@ -40,12 +41,15 @@ pub(super) fn sliding_window_stream(
     let window_stream = SlidingWindowStream {
         input: Some(input),
         schema: Arc::clone(&schema),
-        buffer: RowBuffer::new(resources),
+        buffer: RowBuffer::new(resources.clone()),
+        resources,
         partition_runs: KeyRuns::default(),
         peer_runs: vec![KeyRuns::default(); windows.groups.len()],
         partition_starts: VecDeque::from([0]),
         finders: windows.frames.iter().map(FrameFinder::new).collect(),
         evaluators,
+        last_frames: vec![FrameBounds::default(); windows.calls.len()],
+        max_batch_rows: usize::MAX,
         next_row: 0,
         page: OutputPage::default(),
         results: result_fields.iter().map(|field| new_empty_array(field.data_type())).collect(),
@@ -64,12 +68,17 @@ struct SlidingWindowStream {
     schema: SchemaRef,
     /// The column groups of `windows`, followed by one with the input columns.
     buffer: RowBuffer,
+    resources: WindowResources,
     partition_runs: KeyRuns,
     peer_runs: Vec<KeyRuns>,
     /// The first rows of the current partition and of all buffered later ones.
     partition_starts: VecDeque<usize>,
     finders: Vec<FrameFinder>,
     evaluators: Vec<CallEvaluator>,
+    /// The last frame that each evaluator has computed.
+    last_frames: Vec<FrameBounds>,
+    /// The number of rows to compute at once, since each may get the largest value that has been read.
+    max_batch_rows: usize,
     /// The first row after `page`.
     next_row: usize,
     page: OutputPage,
@@ -114,6 +123,11 @@ impl SlidingWindowStream {
         self.partition_starts.extend(starts.into_iter().map(|start| self.buffer.end + start));
         let groups = self.windows.groups.iter().zip(&mut self.peer_runs).map(|(group, runs)| group.evaluate(batch, runs));
         let mut groups = groups.collect::<Result<Vec<_>>>()?;
+        for call in &self.windows.calls {
+            if matches!(call.function, WindowFunction::Value(_) | WindowFunction::MinMax { .. }) {
+                self.max_batch_rows = self.max_batch_rows.min(count_allowed_copies(&groups[call.arguments]));
+            }
+        }
         groups.push(batch.columns().to_vec());
         self.buffer.push(batch.num_rows(), groups)
     }
@@ -169,9 +183,17 @@ impl SlidingWindowStream {
     fn emit(&mut self) -> Result<RecordBatch> {
         let start = self.page.emitted_rows;
         let mut count = self.page.rows - start;
-        for ((call, evaluator), results) in self.windows.calls.iter().zip(&mut self.evaluators).zip(&mut self.results) {
+        let end = start + count.min(self.max_batch_rows);
+        let calls = self.windows.calls.iter().zip(&mut self.evaluators).zip(&mut self.last_frames);
+        for (((call, evaluator), last_frame), results) in calls.zip(&mut self.results) {
             if results.is_empty() {
-                let frames = &self.page.frames[call.frame][start..];
+                let mut frames = &self.page.frames[call.frame][start..end];
+                if self.windows.frames[call.frame].can_move_back() {
+                    if frames[0].moves_back_from(*last_frame) {
+                        *evaluator = CallEvaluator::new(call, results.data_type(), &self.windows, &self.resources)?;
+                    }
+                    frames = frames.chunk_by(|previous, frame| !frame.moves_back_from(*previous)).next().unwrap_or(frames);
+                }
                 *results = match evaluator {
                     CallEvaluator::Ranking(evaluator, partition) => {
                         evaluator.evaluate(frames, &self.page.frames[*partition][start..])
@@ -181,6 +203,7 @@ impl SlidingWindowStream {
                     CallEvaluator::Test(evaluator) => evaluator.evaluate(&self.buffer, frames)?,
                     CallEvaluator::Incremental(evaluator) => evaluator.evaluate(&self.buffer, frames)?,
                 };
+                *last_frame = frames[results.len() - 1];
             }
             count = count.min(results.len());
         }
