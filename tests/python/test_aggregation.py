@@ -1,6 +1,7 @@
 """Hash aggregation: values against DuckDB, equal bits with and without spilling, and the size of partial states."""
 
 import math
+import statistics
 
 import numpy as np
 import pyarrow as pa
@@ -76,6 +77,46 @@ class AggregationTest(QueryCase):
             groups = self.query_duckdb(f"SELECT list(y) FROM small GROUP BY {key} ORDER BY {key}")[0].to_pylist()
             found = self.query(f"SELECT sum(y), stddev(y) FROM small GROUP BY {key} ORDER BY {key}")
             self.assertEqual(found[0].to_pylist(), [math.fsum(values) for values in groups])
+
+    def test_statistics_of_small_groups_are_correctly_rounded(self):
+        rng = np.random.default_rng(8)
+        draws = [
+            lambda count: rng.normal(size=count) * 2.0 ** rng.integers(-320, 320),
+            lambda count: 2 - rng.integers(1, 9, count) * 2.0**-52,
+            lambda count: rng.integers(-2, 3, count) / 10,
+        ]
+        groups = [draw(count).tolist() for draw in draws for count in range(1, 19) for _ in range(20)]
+        groups += [[1.5]] * 4000
+        keys = np.repeat(range(len(groups)), [len(group) for group in groups])
+        self.create_table("short", {"k": keys, "x": np.concatenate(groups)})
+        sql = "SELECT sum(x), avg(x), var_pop(x), stddev(x) FROM short GROUP BY k ORDER BY k"
+        for row, group in zip(self.query(sql, "--workers 1 --threads 1").to_pylist(), groups, strict=True):
+            deviation = math.sqrt(statistics.variance(group)) if group[1:] else None
+            expected = [math.fsum(group), statistics.mean(group), statistics.pvariance(group), deviation]
+            self.assertEqual(repr(list(row.values())), repr(expected), group)
+
+    def test_keys_that_become_dense_sparse_or_null_match_duckdb(self):
+        keys = [
+            "-(id % 20000)",
+            "id * 7919 % 20000 * 5",
+            "9223372036854775807 - id % 9000",
+            "id % 9000 - 9223372036854775807",
+            "CASE WHEN id = 25000 THEN 9223372036854775807 ELSE id % 9000 END",
+            "CASE WHEN id <> 25000 THEN id % 9000 END",
+        ]
+        selects = (f"SELECT {key} AS k, sum(id) FROM large WHERE id < 40000 GROUP BY 1" for key in keys)
+        self.assert_matches_duckdb(" UNION ALL ".join(selects), "--workers 1 --threads 1")
+
+    def test_strings_of_any_length_pass_through_joins_and_keys(self):
+        names = "(SELECT id, left('0123456789é' || word, id % 17) AS name, word FROM small WHERE id < 300) b"
+        joins = (
+            f"SELECT name, b.word, a.word AS w, count(*) FROM {names} {kind} JOIN small a ON {on} GROUP BY 1, 2, 3"
+            for kind in ("INNER", "LEFT", "RIGHT", "FULL")
+            for on in ("a.n = b.id", "a.n = b.id AND a.word < b.word")
+        )
+        sql = " UNION ALL ".join(joins)
+        self.assert_matches_duckdb(sql)
+        self.assertIn("StringLayoutExec", list_operators(self.analyze(sql)))
 
     def test_decimal_arguments_of_any_width_match_duckdb(self):
         rows = "SELECT hot, n::DECIMAL(9, 2) a, even::DECIMAL(9, 1) b, id::DECIMAL(24, 16) wide FROM small"

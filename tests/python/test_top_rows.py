@@ -51,6 +51,14 @@ class TopRows(QueryCase):
             sql = f"SELECT * FROM events QUALIFY row_number() OVER ({keys} ORDER BY t DESC NULLS LAST{{}}) {condition}"
             self.assert_matches_duckdb(sql.format(""), THREE_WORKERS, sql.format(f", k, {TIE_BREAKERS}"))
 
+    def test_first_rank_by_each_type_and_direction(self):
+        selects = (
+            f"SELECT id FROM events QUALIFY rank() OVER (PARTITION BY k, s ORDER BY {key} {direction}) = 1"
+            for key in ["id", "big", "x", "x::REAL", "t::TINYINT"]
+            for direction in ["NULLS FIRST", "DESC NULLS LAST"]
+        )
+        self.assert_matches_duckdb(" UNION ALL ".join(selects))
+
     def test_ranks_keep_their_peers(self):
         over = "OVER (PARTITION BY k ORDER BY t, s)"
         cases = [
