@@ -15,38 +15,58 @@ const CACHED_BYTES: usize = 1 << 20;
 const SLOT_BITS: u32 = 12;
 const MAX_HASHED_VALUES: usize = 1 << (SLOT_BITS - 2);
 
-/// Values in arrival order, each with the index of its group.
+/// Values in arrival order, each with the index of its group. Chunks let it grow without copying.
 pub(crate) struct GroupLog<T> {
+    chunks: Vec<LogChunk<T>>,
+    value_count: usize,
+    memory_bytes: usize,
+}
+
+struct LogChunk<T> {
     groups: Vec<u32>,
+    /// The number of consecutive values for each entry of `groups`, if it is not always one.
+    lengths: Option<Vec<u32>>,
     values: Vec<T>,
 }
 
 impl<T> Default for GroupLog<T> {
     fn default() -> Self {
-        Self { groups: Vec::new(), values: Vec::new() }
+        Self { chunks: Vec::new(), value_count: 0, memory_bytes: 0 }
     }
 }
 
 impl<T: Copy> GroupLog<T> {
     pub(crate) fn value_count(&self) -> usize {
-        self.values.len()
+        self.value_count
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.values.capacity() * (size_of::<u32>() + size_of::<T>())
+        self.memory_bytes + self.chunks.capacity() * size_of::<LogChunk<T>>()
     }
 
-    /// Appends values. Both iterators must have the same length.
-    pub(crate) fn extend(&mut self, groups: impl Iterator<Item = usize>, values: impl Iterator<Item = T>) {
-        self.groups.extend(groups.map(|group| group as u32));
-        self.values.extend(values);
+    /// Appends one value to each of `groups`, or as many as `lengths` says.
+    pub(crate) fn extend(&mut self, groups: impl Iterator<Item = usize>, lengths: Option<Vec<u32>>, values: Vec<T>) {
+        if values.is_empty() {
+            return;
+        }
+        let groups: Vec<u32> = groups.map(|group| group as u32).collect();
+        let index_count = groups.len() + lengths.as_ref().map_or(0, Vec::len);
+        self.memory_bytes += index_count * size_of::<u32>() + values.capacity() * size_of::<T>();
+        self.value_count += values.len();
+        self.chunks.push(LogChunk { groups, lengths, values });
     }
 
-    /// Removes the values, and returns them ordered by group. The log keeps its capacity.
+    /// Removes the values, and returns them ordered by group.
     pub(crate) fn drain_by_group(&mut self, group_count: usize) -> GroupedValues<T> {
+        let Self { mut chunks, value_count, .. } = std::mem::take(self);
         let mut offsets = vec![0_u32; group_count + 1];
         let cursors = &mut offsets[1..];
-        self.groups.iter().for_each(|group| cursors[*group as usize] += 1);
+        for LogChunk { groups, lengths, .. } in &chunks {
+            match lengths {
+                None => groups.iter().for_each(|group| cursors[*group as usize] += 1),
+                Some(lengths) => groups.iter().zip(lengths).for_each(|(group, length)| cursors[*group as usize] += *length),
+            }
+        }
         let mut start = 0;
         for cursor in cursors.iter_mut() {
             start += std::mem::replace(cursor, start);
@@ -54,16 +74,31 @@ impl<T: Copy> GroupLog<T> {
 
         // Each cursor moves from the start of its group to the end. A separate loop moves the values, because a store whose
         // address waits for a cache miss holds up the loads after it.
-        for entry in &mut self.groups {
+        let mut replace_by_position = |entry: &mut u32, length: u32| {
             let cursor = &mut cursors[*entry as usize];
             *entry = *cursor;
-            *cursor += 1;
+            *cursor += length;
+        };
+        for LogChunk { groups, lengths, .. } in &mut chunks {
+            match lengths {
+                None => groups.iter_mut().for_each(|entry| replace_by_position(entry, 1)),
+                Some(lengths) => groups.iter_mut().zip(lengths).for_each(|(entry, length)| replace_by_position(entry, *length)),
+            }
         }
-        let mut values = self.values.first().map_or_else(Vec::new, |filler| vec![*filler; self.values.len()]);
-        self.groups.iter().zip(&self.values).for_each(|(position, value)| values[*position as usize] = *value);
-        self.groups.clear();
-        self.values.clear();
-        GroupedValues { offsets, values }
+        let mut sorted = chunks.first().map_or_else(Vec::new, |chunk| vec![chunk.values[0]; value_count]);
+        for LogChunk { groups: positions, lengths, values } in chunks {
+            let Some(lengths) = lengths else {
+                positions.iter().zip(&values).for_each(|(position, value)| sorted[*position as usize] = *value);
+                continue;
+            };
+            let mut remaining = values.as_slice();
+            for (position, length) in positions.into_iter().zip(lengths) {
+                let (run, rest) = remaining.split_at(length as usize);
+                sorted[position as usize..][..run.len()].copy_from_slice(run);
+                remaining = rest;
+            }
+        }
+        GroupedValues { offsets, values: sorted }
     }
 }
 

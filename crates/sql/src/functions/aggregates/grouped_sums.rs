@@ -41,13 +41,12 @@ impl<S: AccumulatorSums<C>, const C: usize> GroupedSums<S, C> {
         let has_squares = C == 1 && size_of::<S>() > size_of::<SumState>();
         let uses_simd = has_squares && group_count <= MAX_SIMD_GROUPS;
         if uses_simd || self.row_count <= MAX_LOGGED_ROWS * group_count {
-            self.log.extend(groups.iter().copied(), rows);
+            self.log.extend(groups.iter().copied(), None, rows.collect());
             if uses_simd && self.log.value_count() >= SIMD_LOG_ROWS {
                 self.apply_log();
             }
         } else {
             self.apply_log();
-            self.log = GroupLog::default();
             let sums = self.sums.as_mut_slice();
             prefetch(sums, groups, S::count);
             self.heap_bytes += groups.iter().zip(rows).map(|(group, row)| sums[*group].add(row)).sum::<usize>();

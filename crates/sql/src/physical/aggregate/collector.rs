@@ -171,14 +171,15 @@ impl ValueCollector {
         if let Some(selected) = &selected {
             values = filter(&values, &BooleanArray::new(selected.clone(), None))?;
         }
-        self.append(values, &select_groups(groups, selected.as_ref()), group_count)
+        self.append(values, &select_groups(groups, selected.as_ref()), None, group_count)
     }
 
     pub(super) fn merge(&mut self, lists: &ListArray, groups: &[usize], group_count: usize) -> Result<()> {
-        self.append(flatten_lists(lists), &repeat_groups(groups, lists), group_count)
+        let lengths = lists.offsets().lengths().map(|length| length as u32).collect();
+        self.append(flatten_lists(lists), groups, Some(lengths), group_count)
     }
 
-    fn append(&mut self, values: ArrayRef, groups: &[usize], group_count: usize) -> Result<()> {
+    fn append(&mut self, values: ArrayRef, groups: &[usize], lengths: Option<Vec<u32>>, group_count: usize) -> Result<()> {
         let count = values.len();
         if count == 0 {
             return Ok(());
@@ -187,25 +188,24 @@ impl ValueCollector {
             Some(strings) => strings.lengths().map(|length| length as usize + size_of::<i32>()).sum::<usize>(),
             None => measure_rows(&values, 0..count),
         };
-        let groups = groups.iter().copied();
-        match &mut self.store {
-            ValueStore::Inline => self.log.extend(groups, to_words(&values).iter().copied()),
-            ValueStore::Interned(keys) => {
-                self.log.extend(groups, keys.intern(&[values], count)?.into_iter().map(|index| index as u64))
-            }
+        let words = match &mut self.store {
+            ValueStore::Inline => to_words(&values).to_vec(),
+            ValueStore::Interned(keys) => keys.intern(&[values], count)?.into_iter().map(|index| index as u64).collect(),
             ValueStore::Appended(arrays) => {
                 arrays.push(values);
-                self.log.extend(groups, (self.added_count as u64..).take(count));
+                (self.added_count as u64..).take(count).collect()
             }
-        }
+        };
+        self.log.extend(groups.iter().copied(), lengths, words);
         self.added_count += count;
 
         let threshold = MIN_COMPACTED_VALUES.max(MIN_COMPACTED_VALUES_PER_GROUP * group_count).max(4 * self.compacted_count);
         if self.call.is_distinct && self.log.value_count() >= threshold {
-            let distinct = self.drain(group_count);
-            let groups = distinct.lengths().enumerate().flat_map(|(group, length)| std::iter::repeat_n(group, length));
-            self.log.extend(groups, distinct.values.iter().copied());
+            let mut distinct = self.drain(group_count);
+            distinct.values.shrink_to_fit();
             self.compacted_count = distinct.values.len();
+            let lengths = distinct.lengths().map(|length| length as u32).collect();
+            self.log.extend(0..group_count, Some(lengths), distinct.values);
         }
         Ok(())
     }
@@ -221,7 +221,6 @@ impl ValueCollector {
     /// Returns the partial state of each group.
     pub(super) fn into_lists(mut self, group_count: usize) -> Result<ListArray> {
         let grouped = self.drain(group_count);
-        drop(self.log);
         let offsets = OffsetBuffer::from_lengths(grouped.lengths());
         let values = match self.store {
             _ if grouped.values.is_empty() => new_empty_array(self.call.element.data_type()),
