@@ -92,6 +92,11 @@ class OutputFiles(QueryCase):
         self.assertEqual({name: file.read().to_pylist() for name, file in files.items()}, expected)
         self.assertEqual({file.num_row_groups for file in files.values()}, {1})
 
+    def test_values_that_share_the_directory_of_null_stay_in_order(self):
+        self.create_table("nulls", {"id": range(9), "p": ["__HIVE_DEFAULT_PARTITION__", None, ""] * 3})
+        self.save("shared", "SELECT * FROM t ORDER BY id", table="nulls.parquet", partition_by=["p"], ordered=True)
+        self.assertEqual(self.read("shared")["id"].to_pylist(), list(range(9)))
+
     def test_one_precise_timestamp_keeps_nanoseconds_in_all_files(self):
         number = np.arange(12_000)
         for last, unit in [(0, "us"), (1, "ns")]:

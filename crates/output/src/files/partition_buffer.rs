@@ -13,6 +13,7 @@ use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use sheaf_formats::batches::BATCH_ROWS;
 use sheaf_formats::gather::{RowPosition, gather_rows, take_rows};
+use sheaf_formats::hive_paths::format_partition_segment;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::layout::PartitionValues;
@@ -102,7 +103,9 @@ impl PartitionBuffer {
         let mut values = PartitionValues::new();
         for column in columns {
             let text = cast(&column.slice(row, 1), &DataType::Utf8)?;
-            values.push(text.as_string::<i32>().iter().flatten().collect());
+            // A string that has the directory of null belongs to that partition.
+            let has_own_directory = |value: &&str| format_partition_segment("", value) != format_partition_segment("", "");
+            values.push(text.as_string::<i32>().iter().flatten().filter(has_own_directory).collect());
         }
         let index = *self.by_values.entry(values).or_insert(self.positions.len());
         self.positions.resize_with(self.by_values.len(), Vec::new);
