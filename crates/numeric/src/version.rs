@@ -33,5 +33,6 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
     "boosting keeps the splits of frequent categories, forms the folds of category statistics by group and time, and keeps \
      its adaptive defaults when other parameters are set; trees tell missing values from unseen categories; their penalties \
      resist extreme weights; `auto` starts from default boosting; some CSV, JSON, workbook and Delta tables were read wrongly \
-     before",
+     before; linear SVMs start from a sample of a large table; their probabilities and bisecting k-means differ in their last \
+     bits; joins with small tables of long values are materialized",
 ];

@@ -55,16 +55,6 @@ pub fn add_scaled_quads(sums: &mut [FeatureQuad], factor: f64, row: &[FeatureQua
     super::feature_rows::add_scaled(sums.as_flattened_mut(), factor, row.as_flattened());
 }
 
-/// Returns the dot product of two rows, as one sum for each position within a quad.
-#[inline(always)]
-pub fn multiply_quads(left: &[FeatureQuad], right: &[FeatureQuad]) -> FeatureQuad {
-    let mut sums = [0.0; 4];
-    for (a, b) in left.iter().zip(right) {
-        sums = [sums[0] + a[0] * b[0], sums[1] + a[1] * b[1], sums[2] + a[2] * b[2], sums[3] + a[3] * b[3]];
-    }
-    sums
-}
-
 struct TransposeKernel<'a, F> {
     rows: &'a DenseRows<'a>,
     affine: AffineTransform<'a>,
