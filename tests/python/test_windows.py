@@ -86,8 +86,9 @@ class Windows(QueryCase):
         # One page has an infinity, and another has integers whose prefix sums would overflow.
         x = "CASE WHEN id = 1500 THEN CAST('inf' AS DOUBLE) ELSE x END"
         n = f"CASE id WHEN 2600 THEN {2**62} WHEN 2700 THEN {-(2**62)} ELSE n END"
-        for window in ["ORDER BY id ROWS BETWEEN 30 PRECEDING AND 2 FOLLOWING", "PARTITION BY id >> 9 ORDER BY id"]:
-            self.assert_matches_duckdb(select_over([f"sum({x})", f"avg({x})", f"sum({n})", "count(n)"], window), SMALL)
+        for window in ["ORDER BY id ROWS BETWEEN 30 PRECEDING AND 2 FOLLOWING", "PARTITION BY block ORDER BY id"]:
+            rows = f"(SELECT *, id >> 9 AS block, {x} AS y, {n} AS m FROM events) r"
+            self.assert_matches_duckdb(select_over(["sum(y)", "avg(y)", "sum(m)", "count(n)"], window, rows), SMALL)
 
     def test_ranks_and_offsets_match_duckdb(self):
         ranks = ["rank()", "dense_rank()", "percent_rank()", "cume_dist()"]
