@@ -156,7 +156,7 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
 }
 
 fn describe_autoscaler(status: &v1::AutoscalerStatus) -> String {
-    let v1::AutoscalerStatus { provider, min_workers, max_workers, desired_workers, starting_workers, problem } = status;
+    let v1::AutoscalerStatus { provider, min_workers, max_workers, desired_workers, starting_workers, problem, .. } = status;
     let problem = if problem.is_empty() { String::new() } else { format!("last failure: {}\n", escape_message(problem)) };
     format!(
         "\nautoscaling from {min_workers} to {max_workers} {provider} workers: {desired_workers} needed, {starting_workers} \

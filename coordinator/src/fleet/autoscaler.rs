@@ -236,6 +236,7 @@ impl FleetAutoscaler {
             joined_ms: record.joined.map(|time| time.0),
             ended_ms: record.ended.map(|time| time.0),
             price_per_hour: self.find_price(record),
+            ..Default::default()
         };
         let mut launches: Vec<v1::LaunchSummary> = self.state.launches().map(summarize).collect();
         launches.sort_by_key(|launch| Reverse(launch.requested_ms));
@@ -251,6 +252,7 @@ impl FleetAutoscaler {
             desired_workers: desired as u32,
             starting_workers: self.state.count_up_to(LaunchState::Starting) as u32,
             problem: problem.unwrap_or_default().to_owned(),
+            ..Default::default()
         });
     }
 }

@@ -59,6 +59,8 @@ pub enum DiagnosticCode {
     ProviderFailed,
     /// The coordinators stop after `shutdown_after_idle`.
     IdleShutdown,
+    /// Work is stopped because a spending limit or a hard budget is used up.
+    SpendingLimitReached,
     /// A process stops before it has finished its work.
     ShutdownTimedOut,
     /// A call lacked valid credentials or permission.

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use crate::error::{ProviderError, ensure};
 use crate::file::{ClusterFile, CommandSettings, WorkerPool, is_identifier};
 use crate::process::{isolated_command, run_to_end, stop_this_process};
-use crate::provider::{LaunchedMachine, WorkerLaunch, WorkerProvider};
+use crate::provider::{LaunchedMachine, MachineDiagnosis, WorkerLaunch, WorkerProvider};
 
 /// The exit code with which a command reports that no machine is free: `EX_TEMPFAIL` of `sysexits.h`.
 const NO_CAPACITY_EXIT_CODE: i32 = 75;
@@ -89,6 +89,21 @@ impl WorkerProvider for CommandProvider {
     /// The command of a killed coordinator keeps running.
     fn max_listing_delay(&self) -> Duration {
         self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    /// The command prints the log, after an optional line `status: REASON`.
+    async fn diagnose(&self, launch_id: &str) -> Result<MachineDiagnosis, ProviderError> {
+        if self.settings.diagnose.is_empty() {
+            return Ok(MachineDiagnosis::default());
+        }
+        let mut command = self.build_command(&self.settings.diagnose);
+        command.env("SHEAF_LAUNCH_ID", launch_id);
+        let output = self.run("diagnose", command).await?;
+        let (status, log) = match output.strip_prefix("status:") {
+            Some(rest) => rest.split_once('\n').unwrap_or((rest, "")),
+            None => ("", output.as_str()),
+        };
+        Ok(MachineDiagnosis { status: status.trim().to_owned(), log: log.to_owned() })
     }
 
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {

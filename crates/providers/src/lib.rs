@@ -18,5 +18,5 @@ mod registry;
 pub use deploy::{ClusterHome, ManagedCluster};
 pub use error::ProviderError;
 pub use file::{ClusterFile, ProviderKind, WorkerPool};
-pub use provider::{LaunchedMachine, WorkerLaunch, WorkerProvider};
+pub use provider::{LaunchedMachine, MachineDiagnosis, WorkerLaunch, WorkerProvider};
 pub use registry::open_provider;

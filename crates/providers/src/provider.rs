@@ -42,6 +42,15 @@ pub struct LaunchedMachine {
     pub price_per_hour: Option<f64>,
 }
 
+/// What a provider knows about a machine whose worker is late or has failed. The caller shortens both texts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MachineDiagnosis {
+    /// Why the machine is stuck or has stopped, such as `Unschedulable: ...`. It is empty during a normal start.
+    pub status: String,
+    /// The end of the output of the boot script and the worker, or empty.
+    pub log: String,
+}
+
 /// A source of machines for one cluster. Calls may overlap, and each has its own timeout.
 #[async_trait]
 pub trait WorkerProvider: Debug + Send + Sync {
@@ -54,6 +63,14 @@ pub trait WorkerProvider: Debug + Send + Sync {
 
     /// Returns the longest time from the end of a launch call, or from the death of its caller, until its machine is listed.
     fn max_listing_delay(&self) -> Duration;
+
+    /// Returns the status and the output of a launch's machine, which are empty if the provider does not know it.
+    ///
+    /// It is called periodically until the worker joins, and before a failed launch is terminated. If there was no output
+    /// by then, it is called a few more times afterwards.
+    async fn diagnose(&self, _launch_id: &str) -> Result<MachineDiagnosis, ProviderError> {
+        Ok(MachineDiagnosis::default())
+    }
 
     /// Terminates the machine of a launch, if there is one.
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError>;

@@ -27,6 +27,9 @@ pub struct WorkerPool {
     pub(crate) boot_time: Option<Duration>,
     /// The price of one worker.
     pub price_per_hour: Option<f64>,
+    /// The cost of all workers in a calendar month at which the launched ones are terminated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub monthly_spending_limit: Option<f64>,
     /// A worker's `--threads`.
     pub threads: Option<u32>,
     /// A worker's `--memory`, in bytes.
@@ -49,6 +52,7 @@ impl Default for WorkerPool {
             join_timeout: Duration::from_secs(600),
             boot_time: None,
             price_per_hour: None,
+            monthly_spending_limit: None,
             threads: None,
             memory: None,
             arguments: Vec::new(),
@@ -109,6 +113,8 @@ pub struct CommandSettings {
     pub(crate) launch: Vec<String>,
     pub(crate) list: Vec<String>,
     pub(crate) terminate: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) diagnose: Vec<String>,
     pub(crate) environment: BTreeMap<String, String>,
     pub(crate) directory: Option<PathBuf>,
     #[serde(deserialize_with = "read_optional_duration", serialize_with = "write_duration")]

@@ -44,6 +44,17 @@ fn check_workers(workers: &WorkerPool) -> Result<(), ProviderError> {
     ensure(workers.min <= workers.max, format!("`workers.min` is {}, but `workers.max` is only {}", workers.min, workers.max))?;
     ensure(workers.threads != Some(0), "`workers.threads` must be at least 1")?;
     ensure(workers.memory.is_none_or(|bytes| bytes >= 1 << 20), "`workers.memory` is below 1MiB; write a unit, as in 8GiB")?;
+    if let Some(limit) = workers.monthly_spending_limit {
+        ensure(limit > 0.0, format!("`workers.monthly_spending_limit` is {limit}; use a positive amount, or remove the key"))?;
+        ensure(
+            workers.price_per_hour.is_some_and(|price| price > 0.0),
+            "`workers.monthly_spending_limit` requires a positive `workers.price_per_hour`",
+        )?;
+        ensure(
+            !(workers.spot && workers.on_demand_fallback) || workers.on_demand_price_per_hour.is_some(),
+            "`workers.monthly_spending_limit` requires `workers.on_demand_price_per_hour`, or `on_demand_fallback: false`",
+        )?;
+    }
     for flag in workers.arguments.iter().filter_map(|argument| argument.split('=').next()) {
         ensure(
             !["--threads", "--memory", "--join", "--launch"].contains(&flag),
