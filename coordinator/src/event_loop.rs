@@ -649,7 +649,8 @@ impl EventLoop {
             progress.done += entry.completed_shards;
             progress.total += u64::from(entry.launch.plan.shards);
             progress.rows += entry.timings.rows;
-            progress.workers = progress.workers.max(entry.timings.count_contributors() as u32);
+            let contributors = entry.timings.count_contributors(|worker| self.workers.contains_key(&WorkerId(worker)));
+            progress.workers = progress.workers.max(contributors as u32);
         }
         self.feeds.for_job(&stage.job).send(WatchEvent::PhaseProgress(progress));
     }

@@ -152,9 +152,9 @@ impl StageTimings {
         self.workers.entry(worker).or_default().bytes_sent += bytes;
     }
 
-    /// Returns the number of workers that had at least one block accepted.
-    pub fn count_contributors(&self) -> usize {
-        self.workers.values().filter(|worker_timings| worker_timings.blocks > 0).count()
+    /// Returns the number of connected workers that had at least one block accepted.
+    pub fn count_contributors(&self, is_connected: impl Fn(u64) -> bool) -> usize {
+        self.workers.iter().filter(|(worker, worker_timings)| worker_timings.blocks > 0 && is_connected(**worker)).count()
     }
 }
 
@@ -327,7 +327,8 @@ mod tests {
         assert_eq!(timings.workers[&2].wait_ns, 600 - 500);
         assert!(!timings.workers.contains_key(&3));
         assert_eq!(timings.straggler_delay_ns, BTreeMap::from([(2, 400)]));
-        assert_eq!((timings.rows, timings.count_contributors()), (200, 2));
+        assert_eq!((timings.rows, timings.count_contributors(|_| true)), (200, 2));
+        assert_eq!(timings.count_contributors(|worker| worker != 1), 1);
         assert_eq!(step.map(|s| s.totals.non_compute_time()), Some(Duration::from_nanos(152)));
     }
 

@@ -103,11 +103,23 @@ class Api(UiCase):
         job = self.runs[0]["job"]
         self.assertGreater(self.viewer.call(f"/jobs/{job}/usage")["usage"]["worker_seconds"], 0)
         self.assertIn(job, [entry["id"] for entry in self.viewer.call("/usage")["jobs"]])
+        usage = self.api.call("/usage")
+        parts = [usage["idle"], *(entry["usage"] for entry in usage["namespaces"]["items"])]
+        self.assertAlmostEqual(usage["total"]["worker_seconds"], sum(part["worker_seconds"] for part in parts))
 
         self.cluster.kill(self.cluster.add_worker("--name doomed"))
         left = self.cluster.wait_until(lambda: self.viewer.call("/cluster/machines")["departures"]["items"], "the loss")
         self.assertEqual((left[0]["name"], left[0]["lost"]), ("doomed", True))
+        self.assertIn("its process was killed", left[0]["reason"])
         self.cluster.wait_until(lambda: 1 in self.viewer.call("/cluster/load")["workers"], "a sample")
+
+    def test_only_a_join_without_keys_is_described_as_one(self):
+        for condition, label in (("=", "join on a = b"), ("- 6 >", "join without keys")):
+            sql = f"SELECT count(*) FROM t AS l JOIN t AS r ON l.a {condition} r.b WHERE l.b > 3"
+            self.cluster.run(f"sql '{sql}' --table t=rows.parquet --target-partitions 2")
+            stages = self.api.call(f"/queries/{self.api.call('/queries')['items'][0]['id']}")["stages"]["items"]
+            plan = " ".join(stage["description"] for stage in stages)
+            self.assertEqual((plan.count("join"), plan.count(label)), (1, 1), plan)
 
     def test_python_prints_a_link(self):
         job = self.write_job("notebook", 1)

@@ -124,7 +124,7 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
         ("state", ColumnAlign::Left),
         ("threads", ColumnAlign::Right),
         ("memory", ColumnAlign::Right),
-        ("cached", ColumnAlign::Right),
+        ("reserved", ColumnAlign::Right),
         ("spilled", ColumnAlign::Right),
         ("assigned", ColumnAlign::Right),
         ("simd", ColumnAlign::Left),

@@ -83,7 +83,7 @@ fn draw_header(frame: &mut Frame, area: Rect, snapshot: &ClusterSnapshot, screen
     let fields = [
         snapshot.address.clone(),
         format!("{} workers, {threads} threads", workers.len()),
-        format!("cache {} of {}", compact_bytes(cache), compact_bytes(memory)),
+        format!("alloc {} of {}", compact_bytes(cache), compact_bytes(memory)),
         format!("spilled {}", compact_bytes(spilled)),
         format!("term {}", snapshot.term),
         format!("version {}", snapshot.version),

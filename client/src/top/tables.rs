@@ -57,7 +57,7 @@ const WORKER_COLUMNS: [ColumnLayout; 9] = [
     column("state", 9, false, 0),
     column("tasks", 5, true, 48),
     column("threads", 7, true, 100),
-    column("cache", 5, true, 54),
+    column("alloc", 5, true, 54),
     column("spilled", 7, true, 62),
     column("rows/s", 7, true, 0),
     column("time", 0, false, 0),

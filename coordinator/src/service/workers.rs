@@ -348,7 +348,14 @@ async fn forward_reports(worker: WorkerId, mut reports: Streaming<v1::JoinCluste
                 Some(Err(missing)) => break missing.to_string(),
                 None => break "the worker sent an empty report".to_owned(),
             },
-            Some(Err(status)) => break format!("the worker's control stream broke: {}", status.message()),
+            Some(Err(status)) => {
+                debug!(worker = worker.0, %status, "a worker's control stream broke");
+                break match status.code() {
+                    // These codes come from decoding a report, and not from the transport.
+                    tonic::Code::OutOfRange | tonic::Code::Internal => format!("its control stream broke: {}", status.message()),
+                    _ => "its connection broke: its process was killed, or its machine or network failed".to_owned(),
+                };
+            }
             None => break "the worker closed its control stream".to_owned(),
         }
     };

@@ -18,7 +18,7 @@ const MAX_NAME_CHARS: usize = 60;
 const OPERATOR_LABELS: &[(&str, &str)] = &[
     ("Shards", WRITE_LABEL),
     ("CrossJoin", "cross join"),
-    ("Join", "join without keys"),
+    ("JoinExec", "join without keys"),
     ("Window", "window"),
     ("TopRows", "top rows per key"),
     ("Filter", "filter"),

@@ -68,6 +68,11 @@ fn convert_usage(usage: Option<v1::WorkerUsage>) -> Value {
 pub async fn describe_usage(backend: &DataBackend, month: &str) -> ApiResult<Value> {
     let request = v1::GetUsageRequest { month: month.to_owned(), namespace: String::new(), max_jobs: MAX_JOBS };
     let report = backend.job_client()?.get_usage(request).await?.into_inner();
+    let parts = report.namespaces.iter().filter_map(|entry| entry.usage).chain(report.idle);
+    let total = v1::WorkerUsage {
+        worker_seconds: parts.clone().fold(0.0, |sum, usage| sum + usage.worker_seconds),
+        cost: parts.filter_map(|usage| usage.cost).reduce(|sum, cost| sum + cost),
+    };
     let namespaces = report.namespaces.into_iter().map(
         |entry| json!({"namespace": entry.namespace, "usage": convert_usage(entry.usage), "monthly_budget": entry.monthly_budget}),
     );
@@ -83,6 +88,7 @@ pub async fn describe_usage(backend: &DataBackend, month: &str) -> ApiResult<Val
     Ok(json!({
         "month": report.month, "idle": convert_usage(report.idle), "programs": programs.collect::<Value>(),
         "namespaces": limit_list(300, namespaces.collect()), "jobs": jobs.collect::<Value>(),
+        "total": convert_usage(Some(total)),
     }))
 }
 

@@ -27,8 +27,8 @@ export const panel = (title, ...children) =>
   html`<section class="panel">${title && html`<h2>${title}</h2>`}${children}</section>`;
 export const notice = (text, tone = "bad") =>
   text ? html`<p class="notice ${tone}" role=${tone === "bad" ? "alert" : "status"}>${text}</p>` : null;
-export const meter = (value, max, text) =>
-  html`${text}<progress value=${value ?? 0} max=${max || 1} aria-hidden="true" />`;
+export const meter = (value, max, text, tone = "") =>
+  html`${text}<progress class=${tone} value=${value ?? 0} max=${max || 1} aria-hidden="true" />`;
 export const mainMetric = (metric) => metric && [number(metric.value), small(`${metric.split} ${metric.name}`)];
 export const omitted = (list) =>
   list.total > list.items.length && small(`Showing ${number(list.items.length)} of ${number(list.total)}.`);

@@ -91,7 +91,7 @@ const Overview = () =>
                 ),
             ],
             [
-              "Cache",
+              "Reserved",
               (worker) => [bytes(worker.cache_bytes), small(`${bytes(worker.spilled_bytes)} spilled`)],
               "number",
             ],

@@ -47,7 +47,7 @@ export const Load = () =>
         plot("CPU", line("threads", load.threads), line("cores in use", load.cpu_cores)),
       ),
       columns(
-        plot("Memory in GiB", line("resident", load.resident_bytes, GIB), line("cache", load.cache_bytes, GIB)),
+        plot("Memory in GiB", line("resident", load.resident_bytes, GIB), line("reserved", load.cache_bytes, GIB)),
         plot("Throughput", line("million rows per second", load.rows_per_second, 1e6)),
       ),
     ];
@@ -100,10 +100,20 @@ function listRecentMonths() {
   return Array.from({ length: 12 }, (_, age) => start(age).toISOString().slice(0, 7));
 }
 
+function budgetMeter({ usage, monthly_budget: budget }) {
+  if (!budget) return null;
+  if ((usage?.cost ?? 0) < budget) return meter(usage?.cost, budget, money(budget));
+  return meter(budget, budget, [badge("budget spent", "bad"), " ", money(budget)], "bad");
+}
+
 export const Usage = () =>
-  loaded(useApi("Usage", url("/usage", { month: param("month") }), 10), ({ month, idle, namespaces, ...largest }) => [
+  loaded(useApi("Usage", url("/usage", { month: param("month") }), 10), ({ month, idle, namespaces, ...report }) => [
     row(select("Month", "month", listRecentMonths(), month), small("Calendar months in UTC")),
-    idle && facts({ "Idle worker time": workerTime(idle), "Idle cost": money(idle.cost) }),
+    facts({
+      "Total worker time": workerTime(report.total),
+      "Total cost": money(report.total.cost),
+      ...(idle && { "Idle worker time": workerTime(idle), "Idle cost": money(idle.cost) }),
+    }),
     panel(
       "Namespaces",
       table(
@@ -112,25 +122,21 @@ export const Usage = () =>
           ["Namespace", (entry) => entry.namespace],
           ["Worker time", ({ usage }) => workerTime(usage), "number"],
           ["Cost", ({ usage }) => money(usage?.cost), "number"],
-          [
-            "Budget",
-            ({ usage, monthly_budget: budget }) => budget && meter(usage?.cost, budget, money(budget)),
-            "number",
-          ],
+          ["Budget", budgetMeter, "number"],
         ],
         "No work ran in this month.",
       ),
     ),
     panel(
       "Largest jobs",
-      table(largest.jobs, [
+      table(report.jobs, [
         ["Job", (job) => [job.name, small(jobLink(job.id))]],
         ["Namespace", (job) => job.namespace],
         ["Worker time", ({ usage }) => workerTime(usage), "number"],
         ["Cost", ({ usage }) => money(usage?.cost), "number"],
       ]),
     ),
-    largest.programs.map((program) =>
+    report.programs.map((program) =>
       panel(
         `Program ${program.name}`,
         facts({
