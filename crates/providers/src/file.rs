@@ -2,9 +2,12 @@
 //!
 //! `docs/operations/cluster-file.md` is the reference. The serialized form of a [`ClusterFile`] is a cluster file too.
 
+mod aws;
+mod kubernetes;
 mod sections;
 mod units;
 mod validate;
+mod values;
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,8 +16,10 @@ use serde::{Deserialize, Serialize};
 use sheaf_job::file::document::YamlDocument;
 
 use crate::error::{ProviderError, file_error, require};
-pub use sections::{AwsSettings, CommandSettings, CoordinatorGroup, KubernetesSettings, LocalSettings, WorkerPool};
-pub(crate) use validate::is_identifier;
+pub use aws::AwsSettings;
+pub use kubernetes::KubernetesSettings;
+pub use sections::{CommandSettings, CoordinatorGroup, LocalSettings, WorkerPool};
+pub(crate) use values::is_identifier;
 
 /// The kinds of providers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use super::units::{read_duration, read_optional_duration, read_optional_size, write_duration};
 
@@ -119,50 +118,4 @@ pub struct CommandSettings {
     pub(crate) directory: Option<PathBuf>,
     #[serde(deserialize_with = "read_optional_duration", serialize_with = "write_duration")]
     pub(crate) timeout: Option<Duration>,
-}
-
-/// The section `kubernetes`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default, expecting = "a map")]
-pub struct KubernetesSettings {
-    pub(crate) image: String,
-    pub(crate) namespace: String,
-    pub(crate) context: Option<String>,
-    pub(crate) service_account: Option<String>,
-    pub(crate) storage_class: Option<String>,
-    /// Fields to merge into every `PodSpec`. The API server validates them.
-    pub(crate) pod: Map<String, Value>,
-    pub(crate) worker_pod: Map<String, Value>,
-    pub(crate) container: Map<String, Value>,
-    pub(crate) endpoint: Option<String>,
-    /// A directory with the files `token` and `ca.crt`.
-    pub(crate) credentials: Option<PathBuf>,
-}
-
-/// The section `aws`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default, expecting = "a map")]
-pub struct AwsSettings {
-    pub(crate) region: String,
-    /// `environment` or `role`, as for a store.
-    pub(crate) credentials: Option<String>,
-    pub(crate) image: Option<String>,
-    pub(crate) subnets: Vec<String>,
-    pub(crate) security_groups: Vec<String>,
-    pub(crate) instance_profile: Option<String>,
-    pub(crate) key_name: Option<String>,
-    /// The name of the SSM parameter that has the value of `SHEAF_CONNECTIONS`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) connections_parameter: Option<String>,
-    pub(crate) disk_gib: Option<u32>,
-    /// The S3 URL of the archive that `deploy/vm/bundle.sh` describes.
-    pub(crate) bundle: Option<String>,
-    pub(crate) bundle_sha256: Option<String>,
-    pub(crate) program: Option<PathBuf>,
-    /// The CIDR blocks from which clients may connect.
-    pub(crate) clients: Vec<String>,
-    /// Whether the coordinators get no Elastic IP addresses.
-    pub(crate) private: bool,
-    pub(crate) endpoint: Option<String>,
-    pub(crate) metadata_url: Option<String>,
 }

@@ -1,21 +1,10 @@
 //! Cluster file validation: the rules that hold both for `sheaf cluster up` and for `--autoscale`.
 
+use super::aws::check_aws;
+use super::kubernetes::check_kubernetes;
+use super::values::check_identifier;
 use super::{AwsSettings, ClusterFile, CommandSettings, KubernetesSettings, LocalSettings, ProviderKind, WorkerPool};
 use crate::error::{ProviderError, ensure};
-
-/// Returns whether the text is safe as a file name, a tag and a part of a DNS label.
-pub(crate) fn is_identifier(text: &str, max_length: usize) -> bool {
-    let has_valid_characters = text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
-    has_valid_characters && (1..=max_length).contains(&text.len()) && !text.starts_with('-') && !text.ends_with('-')
-}
-
-fn check_identifier(key: &str, text: &str, max_length: usize) -> Result<(), ProviderError> {
-    let problem = if text.is_empty() { "missing".to_owned() } else { format!("`{text}`") };
-    ensure(
-        is_identifier(text, max_length),
-        format!("`{key}` is {problem}; set it to a name of at most {max_length} lowercase letters, digits and inner hyphens"),
-    )
-}
 
 pub(super) fn check_file(file: &ClusterFile) -> Result<(), ProviderError> {
     file.name.iter().try_for_each(|name| check_identifier("name", name, 24))?;
@@ -90,38 +79,4 @@ fn check_commands(settings: &CommandSettings) -> Result<(), ProviderError> {
         ensure(!command.is_empty(), format!("set `command.{key}` to a program and its arguments, such as [./slurm.sh, {key}]"))?;
     }
     Ok(())
-}
-
-fn check_kubernetes(file: &ClusterFile) -> Result<(), ProviderError> {
-    ensure(!file.kubernetes.image.is_empty(), "set `kubernetes.image` to a container image of this version of Sheaf")?;
-    check_identifier("kubernetes.namespace", &file.kubernetes.namespace, 63)?;
-    ensure(
-        file.workers.threads.is_some() && file.workers.memory.is_some(),
-        "set `workers.threads` and `workers.memory`, which determine the resource requests of a pod",
-    )?;
-    check_endpoint("kubernetes.endpoint", file.kubernetes.endpoint.as_deref())
-}
-
-fn check_aws(file: &ClusterFile) -> Result<(), ProviderError> {
-    let aws = &file.aws;
-    ensure(!file.workers.types.is_empty(), "set `workers.types` to a list of instance types, such as [m7i.2xlarge]")?;
-    check_identifier("aws.region", &aws.region, 32)?;
-    ensure(
-        !["cn-", "-gov-", "-iso", "eusc-"].into_iter().any(|part| aws.region.contains(part)),
-        format!("the region {} is outside the partition `aws`; use `provider: command`", aws.region),
-    )?;
-    ensure(
-        aws.endpoint.is_none() || aws.metadata_url.is_some(),
-        "`aws.endpoint` requires `aws.metadata_url`, so that machines outside AWS do not contact its metadata address",
-    )?;
-    check_endpoint("aws.endpoint", aws.endpoint.as_deref())
-}
-
-/// Requests carry credentials, so only an endpoint on loopback may do without TLS.
-fn check_endpoint(key: &str, endpoint: Option<&str>) -> Result<(), ProviderError> {
-    let Some(endpoint) = endpoint else { return Ok(()) };
-    let is_safe = url::Url::parse(endpoint).is_ok_and(|url| {
-        url.scheme() == "https" || (url.scheme() == "http" && matches!(url.host_str(), Some("127.0.0.1" | "localhost" | "[::1]")))
-    });
-    ensure(is_safe, format!("`{key}` is `{endpoint}`; use an https URL, or an http URL on loopback"))
 }
