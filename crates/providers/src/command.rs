@@ -68,6 +68,7 @@ impl WorkerProvider for CommandProvider {
         let mut command = self.build_command(&self.settings.launch);
         command.args(self.workers.extend_arguments(&launch.arguments));
         command.envs(launch.environment.clone()).env("SHEAF_LAUNCH_ID", &launch.id);
+        command.env("SHEAF_WORKER_SETUP", self.workers.setup_script());
         let output = self.run("launch", command).await?;
         let description = output.lines().next().unwrap_or(&launch.id).chars().take(100).collect();
         Ok(LaunchedMachine { description, price_per_hour: self.workers.price_per_hour })

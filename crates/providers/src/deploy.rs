@@ -158,7 +158,7 @@ impl ManagedCluster {
         })?;
         progress(&format!("the cluster's ID is {}", self.plan.id));
         self.plan.home.ensure_certificates()?;
-        self.deployer.create(&self.plan, progress).await
+        self.deployer.prepare(&self.plan, progress).await
     }
 
     /// Removes everything that carries the cluster's ID, except for its directory on this machine.

@@ -1,10 +1,12 @@
 //! Cluster file: the YAML file of `sheaf cluster up` and `sheaf coordinator --autoscale`.
 //!
-//! `docs/operations/cluster-file.md` is the reference. The serialized form of a [`ClusterFile`] is a cluster file too.
+//! `docs/operations/cluster-file.md` is the reference. The serialized form of a [`ClusterFile`] is a cluster file too. It
+//! omits unset keys that Sheaf 0.4 lacks, so that a failed upgrade can return to that release.
 
 mod aws;
 mod kubernetes;
 mod sections;
+pub(crate) mod setup;
 mod units;
 mod validate;
 mod values;
@@ -18,7 +20,7 @@ use sheaf_job::file::document::YamlDocument;
 use crate::error::{ProviderError, file_error, require};
 pub use aws::AwsSettings;
 pub use kubernetes::KubernetesSettings;
-pub use sections::{CommandSettings, CoordinatorGroup, LocalSettings, WorkerPool};
+pub use sections::{CommandSettings, CoordinatorGroup, LocalSettings, UiSettings, WorkerPool};
 pub(crate) use values::is_identifier;
 
 /// The kinds of providers.
@@ -68,6 +70,8 @@ pub struct ClusterFile {
     pub(crate) allow: Vec<String>,
     #[serde(default)]
     pub(crate) coordinators: CoordinatorGroup,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ui: Option<UiSettings>,
     /// The settings of the provider `local`.
     #[serde(default)]
     pub local: LocalSettings,
@@ -114,6 +118,15 @@ impl ClusterFile {
         }
         for location in self.store.iter_mut().chain(&mut self.allow).filter(|location| !location.contains("://")) {
             *location = directory.join(location.as_str()).components().as_path().display().to_string();
+        }
+        let interpreter = self.workers.python.as_mut().and_then(|python| python.interpreter.as_mut());
+        if let Some(interpreter) = interpreter.filter(|name| self.provider == ProviderKind::Local && name.contains('/')) {
+            *interpreter = directory.join(interpreter.as_str()).display().to_string();
+        }
+        if let (Some(ui), ProviderKind::Local | ProviderKind::Command) = (&mut self.ui, self.provider) {
+            for path in ui.certificate.iter_mut().chain(&mut ui.key) {
+                *path = directory.join(path.as_str()).display().to_string();
+            }
         }
         let paths =
             [&mut self.local.directory, &mut self.command.directory, &mut self.kubernetes.credentials, &mut self.aws.program];

@@ -32,7 +32,8 @@ impl LocalProvider {
 #[async_trait]
 impl WorkerProvider for LocalProvider {
     async fn launch(&self, launch: &WorkerLaunch) -> Result<LaunchedMachine, ProviderError> {
-        let mut command = background_command(&self.program);
+        let mut command = background_command("/bin/sh");
+        command.arg("-c").arg(format!("{}exec \"$@\"", self.workers.setup_script())).arg("sh").arg(&self.program);
         command.args(self.workers.extend_arguments(&launch.arguments)).envs(launch.environment.clone());
         self.processes.start(&launch.id, command, "workers")?;
         Ok(LaunchedMachine { description: "local process".to_owned(), price_per_hour: self.workers.price_per_hour })

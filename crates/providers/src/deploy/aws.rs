@@ -108,7 +108,7 @@ impl ClusterDeployer for AwsDeployer {
         coordinators::find_missing(&client, plan).await.map(drop)
     }
 
-    async fn create(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
+    async fn prepare(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
         let (client, bucket) = connect(plan)?;
         let missing = coordinators::find_missing(&client, plan).await?;
         progress("setting up the roles, the security group and the addresses");

@@ -1,4 +1,8 @@
 //! Deployer interface: the part of `sheaf cluster up` and `down` that depends on the provider.
+//!
+//! `up` calls `check_access`, `identify_program`, `inspect` and `prepare`. It then starts the coordinators that do not
+//! work, replaces the outdated ones one at a time, and calls `clean_up`. A rollback repeats the calls from `inspect` on,
+//! with the previous plan. Every call may be interrupted and repeated.
 
 use async_trait::async_trait;
 
@@ -7,6 +11,16 @@ use crate::error::ProviderError;
 
 /// A function that tells the user which step begins.
 pub type ProgressCallback = fn(&str);
+
+/// What the provider knows about one coordinator.
+#[derive(Debug, Clone, Default)]
+pub(super) struct CoordinatorStatus {
+    /// The [`ClusterPlan::revision`] with which it runs or boots, or `None` if it is absent or stopped. Any other text
+    /// stands for a coordinator that Sheaf 0.4 started.
+    pub(super) revision: Option<String>,
+    /// Whether its disk exists.
+    pub(super) has_state: bool,
+}
 
 #[async_trait]
 pub(super) trait ClusterDeployer: Sync {
@@ -19,11 +33,44 @@ pub(super) trait ClusterDeployer: Sync {
     /// Returns the place that the user's credentials lead to, such as an account and a region.
     async fn find_scope(&self, plan: &ClusterPlan) -> Result<String, ProviderError>;
 
-    /// Tries the settings that `destroy` depends on, without creating anything.
+    /// Checks all that can be checked without creating anything, including the settings that `destroy` depends on.
     async fn check_access(&self, plan: &ClusterPlan) -> Result<(), ProviderError>;
 
-    /// Creates what is missing, and returns the coordinators' addresses for clients on this machine.
-    async fn create(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError>;
+    /// Returns the value for [`ClusterPlan::program`], such as a checksum or an image.
+    async fn identify_program(&self, _plan: &ClusterPlan) -> Result<String, ProviderError> {
+        Ok(String::new())
+    }
+
+    /// Returns that value for a cluster that Sheaf 0.4 created, if a rollback can return to its program.
+    async fn adopt_program(&self, _plan: &ClusterPlan) -> Result<Option<String>, ProviderError> {
+        Ok(None)
+    }
+
+    /// Returns the status of each of the `coordinators.count` coordinators.
+    async fn inspect(&self, plan: &ClusterPlan) -> Result<Vec<CoordinatorStatus>, ProviderError> {
+        Ok(vec![CoordinatorStatus::default(); plan.file.coordinators.count])
+    }
+
+    /// Creates or updates the shared resources, and stores the program unless it is there. It restarts no coordinator.
+    ///
+    /// Returns the coordinators' addresses for clients on this machine, in order and separated by commas.
+    async fn prepare(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError>;
+
+    /// Makes a coordinator run with the plan's revision, and keeps its state. A process of another revision has ended when
+    /// this returns, but the new one need not answer yet.
+    async fn start_coordinator(&self, _plan: &ClusterPlan, _index: usize) -> Result<(), ProviderError> {
+        Ok(())
+    }
+
+    /// Returns the reason, with the last lines of its log, if a started coordinator has failed and waiting will not help.
+    async fn find_failure(&self, _plan: &ClusterPlan, _index: usize) -> Result<Option<String>, ProviderError> {
+        Ok(None)
+    }
+
+    /// Removes what only other revisions needed, once all coordinators work.
+    async fn clean_up(&self, _plan: &ClusterPlan) -> Result<(), ProviderError> {
+        Ok(())
+    }
 
     /// Removes the coordinators first, so that they replace no worker, and then everything else.
     async fn destroy(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError>;

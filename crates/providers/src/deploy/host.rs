@@ -92,7 +92,7 @@ impl ClusterDeployer for HostDeployer {
         provider.list().await.map(drop)
     }
 
-    async fn create(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
+    async fn prepare(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
         let home = &plan.home;
         let path = home.directory.join("autoscale.yaml");
         let text = format_autoscale_file(plan)?;

@@ -109,7 +109,7 @@ impl ClusterDeployer for KubernetesDeployer {
         }
     }
 
-    async fn create(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
+    async fn prepare(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
         let list = objects::build_object_list(plan)?.to_string();
         // After an idle shutdown, the number of replicas belongs to another field manager.
         kubectl(plan, &["apply", "--server-side", "--force-conflicts", "--field-manager=sheaf", "--filename=-"], &list).await?;

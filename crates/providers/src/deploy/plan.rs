@@ -1,10 +1,13 @@
 //! Deployment plan: a cluster file together with the cluster's identity.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+
+use sha2::{Digest as _, Sha256};
 
 use super::home::ClusterHome;
 use crate::error::{ProviderError, ensure, require};
-use crate::file::{ClusterFile, ProviderKind};
+use crate::file::{ClusterFile, ProviderKind, UiSettings};
 
 /// Resolves the symbolic links and `..` in the part of a path that exists.
 pub(super) fn resolve_links(path: &Path) -> PathBuf {
@@ -12,11 +15,16 @@ pub(super) fn resolve_links(path: &Path) -> PathBuf {
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
+#[derive(Clone)]
 pub(super) struct ClusterPlan {
     pub(super) id: String,
     pub(super) store: String,
     pub(super) file: ClusterFile,
     pub(super) home: ClusterHome,
+    /// The deployer's name for the executable. It is empty until `identify_program` has been called.
+    pub(super) program: String,
+    /// The coordinator flags that `up` adds to those of the file: backups, retention and a restore.
+    pub(super) managed_arguments: Vec<String>,
 }
 
 impl ClusterPlan {
@@ -30,7 +38,14 @@ impl ClusterPlan {
         ensure([1, 3, 5].contains(&count), format!("`coordinators.count` is {count}; use 1, 3 or 5"))?;
         let port = file.coordinators.port;
         ensure((1024..=65_530).contains(&port), format!("`coordinators.port` is {port}; use a port from 1024 to 65530"))?;
-        Ok(Self { id: file.require_id()?.clone(), store, file, home: home.clone() })
+        Ok(Self {
+            id: file.require_id()?.clone(),
+            store,
+            file,
+            home: home.clone(),
+            program: String::new(),
+            managed_arguments: Vec::new(),
+        })
     }
 
     /// Returns the allowed locations and the store.
@@ -42,8 +57,40 @@ impl ClusterPlan {
     pub(super) fn coordinator_arguments(&self) -> Vec<String> {
         let mut arguments = vec![format!("--store={}", self.store)];
         arguments.extend(self.file.allow.iter().map(|location| format!("--allow={location}")));
-        arguments.extend_from_slice(&self.file.coordinators.arguments);
+        arguments.extend(self.coordinator_options());
         arguments
+    }
+
+    /// Returns those flags without `--store` and `--allow`.
+    pub(super) fn coordinator_options(&self) -> Vec<String> {
+        [self.managed_arguments.as_slice(), self.file.coordinators.arguments.as_slice()].concat()
+    }
+
+    /// Returns the flags for the section `ui`, given the paths of the coordinator's own certificate and key.
+    pub(super) fn ui_arguments(&self, listen: IpAddr, certificate: &str, key: &str) -> Vec<String> {
+        let Some(ui) = &self.file.ui else { return Vec::new() };
+        vec![
+            format!("--ui={}", SocketAddr::new(listen, ui.port)),
+            format!("--ui-url={}", ui.url),
+            format!("--ui-cert={}", ui.certificate.as_deref().unwrap_or(certificate)),
+            format!("--ui-key={}", ui.key.as_deref().unwrap_or(key)),
+        ]
+    }
+
+    /// Returns the names that a coordinator's certificate needs besides those that the provider gives it.
+    pub(super) fn extra_hosts(&self) -> Vec<String> {
+        self.file.coordinators.extra_hosts.iter().cloned().chain(self.file.ui.as_ref().and_then(UiSettings::host)).collect()
+    }
+
+    /// Returns 16 hexadecimal digits that change whenever the coordinators must be restarted.
+    pub(super) fn revision(&self) -> Result<String, ProviderError> {
+        let mut file = self.file.clone();
+        // These keys concern only the operator's machine and the firewall.
+        file.aws.clients.clear();
+        file.aws.program = None;
+        file.aws.credentials = None;
+        let text = serde_json::to_string(&(file, &self.program, &self.managed_arguments))?;
+        Ok(format!("{:x}", Sha256::digest(text))[..16].to_owned())
     }
 
     /// Returns the value of `--peers` for coordinators on these hosts.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::units::{read_duration, read_optional_duration, read_optional_size, write_duration};
+use super::units::{read_duration, read_optional_duration, read_optional_size, read_variables, write_duration};
 
 /// The section `workers`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -35,6 +35,13 @@ pub struct WorkerPool {
     #[serde(deserialize_with = "read_optional_size")]
     pub memory: Option<u64>,
     pub(crate) arguments: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "read_variables")]
+    pub(crate) environment: BTreeMap<String, String>,
+    /// Shell commands that run before each worker starts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) setup: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) python: Option<PythonSettings>,
     /// EC2 instance types, in order of preference.
     pub(crate) types: Vec<String>,
     pub(crate) spot: bool,
@@ -55,6 +62,9 @@ impl Default for WorkerPool {
             threads: None,
             memory: None,
             arguments: Vec::new(),
+            environment: BTreeMap::new(),
+            setup: Vec::new(),
+            python: None,
             types: Vec::new(),
             spot: false,
             on_demand_fallback: true,
@@ -73,7 +83,49 @@ impl WorkerPool {
             }
         }
         arguments.extend_from_slice(&self.arguments);
+        if self.python.is_some() && !has_flag(&self.arguments, "--allow-python") {
+            arguments.push("--allow-python".to_owned());
+        }
         arguments
+    }
+}
+
+/// Returns whether a command line has a flag, with or without `=VALUE`.
+pub(crate) fn has_flag(arguments: &[String], flag: &str) -> bool {
+    arguments.iter().any(|argument| argument.split('=').next() == Some(flag))
+}
+
+/// The section `workers.python`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "a map with keys such as `packages`")]
+pub struct PythonSettings {
+    pub(crate) interpreter: Option<String>,
+    /// Arguments of `pip install`.
+    pub(crate) packages: Vec<String>,
+}
+
+/// The section `ui`: a web UI on every coordinator, to which users sign in with API tokens.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, expecting = "a map with keys such as `url`")]
+pub struct UiSettings {
+    pub(crate) url: String,
+    pub(crate) port: u16,
+    /// A path on the coordinators. The default is the coordinator's own certificate.
+    pub(crate) certificate: Option<String>,
+    pub(crate) key: Option<String>,
+}
+
+impl Default for UiSettings {
+    fn default() -> Self {
+        Self { url: String::new(), port: 7480, certificate: None, key: None }
+    }
+}
+
+impl UiSettings {
+    /// Returns the host of a valid `url`.
+    pub(crate) fn host(&self) -> Option<String> {
+        let url = url::Url::parse(&self.url).ok().filter(|url| url.scheme() == "https" && url.path() == "/")?;
+        Some(url.host_str()?.trim_matches(['[', ']']).to_owned())
     }
 }
 
@@ -89,11 +141,25 @@ pub struct CoordinatorGroup {
     pub(crate) instance_type: Option<String>,
     pub(crate) price_per_hour: Option<f64>,
     pub(crate) arguments: Vec<String>,
+    /// More names and addresses for the certificates, such as a load balancer's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) extra_hosts: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "read_variables")]
+    pub(crate) environment: BTreeMap<String, String>,
 }
 
 impl Default for CoordinatorGroup {
     fn default() -> Self {
-        Self { count: 1, host: None, port: 7433, instance_type: None, price_per_hour: None, arguments: Vec::new() }
+        Self {
+            count: 1,
+            host: None,
+            port: 7433,
+            instance_type: None,
+            price_per_hour: None,
+            arguments: Vec::new(),
+            extra_hosts: Vec::new(),
+            environment: BTreeMap::new(),
+        }
     }
 }
 

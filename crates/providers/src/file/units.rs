@@ -1,5 +1,6 @@
 //! Serde adapters for durations and sizes, which have the same syntax as on the command line.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::de::Error as _;
@@ -27,4 +28,21 @@ pub(super) fn read_optional_size<'de, D: Deserializer<'de>>(input: D) -> Result<
 pub(super) fn write_duration<T: Copy + Into<Option<Duration>>, S: Serializer>(value: &T, output: S) -> Result<S::Ok, S::Error> {
     let duration: Option<Duration> = (*value).into();
     duration.map(|duration| format!("{}s", duration.as_secs_f64())).serialize(output)
+}
+
+/// Reads environment variables, whose values need no quotes if they are numbers.
+pub(super) fn read_variables<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let mut variables = BTreeMap::new();
+    for (name, value) in BTreeMap::<String, Value>::deserialize(input)? {
+        let has_valid_start = name.starts_with(|c: char| !c.is_ascii_digit());
+        if !has_valid_start || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+            return Err(D::Error::custom(format!("`{name}` is not a variable name; use letters, digits and underscores")));
+        }
+        // YAML would turn the version 3.10 into 3.1.
+        if !(value.is_string() || value.is_i64() || value.is_boolean()) {
+            return Err(D::Error::custom(format!("put the value of `{name}` in quotes")));
+        }
+        variables.insert(name, scalar_text(&value));
+    }
+    Ok(variables)
 }

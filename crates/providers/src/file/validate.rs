@@ -2,7 +2,7 @@
 
 use super::aws::check_aws;
 use super::kubernetes::check_kubernetes;
-use super::values::check_identifier;
+use super::values::{check_identifier, is_identifier};
 use super::{AwsSettings, ClusterFile, CommandSettings, KubernetesSettings, LocalSettings, ProviderKind, WorkerPool};
 use crate::error::{ProviderError, ensure};
 
@@ -11,6 +11,7 @@ pub(super) fn check_file(file: &ClusterFile) -> Result<(), ProviderError> {
     file.id.iter().try_for_each(|id| check_identifier("id", id, 40))?;
     check_workers(&file.workers)?;
     check_foreign_keys(file)?;
+    check_addresses(file)?;
     ensure(file.boot_time() < file.workers.join_timeout, "`workers.join_timeout` must be longer than `workers.boot_time`")?;
     if let Some(period) = file.shutdown_after_idle {
         ensure(file.workers.min == 0, "`shutdown_after_idle` requires `workers.min: 0`")?;
@@ -51,6 +52,23 @@ fn check_workers(workers: &WorkerPool) -> Result<(), ProviderError> {
         )?;
     }
     Ok(())
+}
+
+fn check_addresses(file: &ClusterFile) -> Result<(), ProviderError> {
+    for host in &file.coordinators.extra_hosts {
+        let is_name = host.split('.').all(|label| is_identifier(&label.to_ascii_lowercase(), 63));
+        ensure(
+            is_name || host.parse::<std::net::IpAddr>().is_ok(),
+            format!("`coordinators.extra_hosts` contains `{host}`; use host names or IP addresses, without ports"),
+        )?;
+    }
+    let Some(ui) = &file.ui else { return Ok(()) };
+    ensure(ui.host().is_some(), "set `ui.url` to the address that browsers use, such as https://sheaf.example.net:7480")?;
+    ensure(ui.certificate.is_some() == ui.key.is_some(), "set both `ui.certificate` and `ui.key`, or neither")?;
+    ensure(
+        ui.port >= 1024 && ui.port != file.coordinators.port,
+        format!("`ui.port` is {}; use a port from 1024 that differs from `coordinators.port`", ui.port),
+    )
 }
 
 /// Rejects the keys of other providers, which would have no effect.
