@@ -39,7 +39,8 @@ pub async fn describe_machines(backend: &DataBackend) -> ApiResult<Value> {
         json!({
             "provider": status.provider, "min_workers": status.min_workers, "max_workers": status.max_workers,
             "desired_workers": status.desired_workers, "starting_workers": status.starting_workers,
-            "problem": abbreviate(&status.problem, MAX_REASON_CHARS),
+            "problem": abbreviate(&status.problem, MAX_REASON_CHARS), "outdated_workers": status.outdated_workers,
+            "monthly_spending": status.monthly_spending, "monthly_spending_limit": status.monthly_spending_limit,
         })
     });
     let launches = history.launches.iter().map(|launch| {
@@ -47,6 +48,7 @@ pub async fn describe_machines(backend: &DataBackend) -> ApiResult<Value> {
             "id": launch.id, "state": launch.state, "machine": launch.machine, "reason": launch.reason,
             "end_reason": abbreviate(&launch.end_reason, MAX_REASON_CHARS), "requested_ms": launch.requested_ms,
             "joined_ms": launch.joined_ms, "ended_ms": launch.ended_ms, "price_per_hour": launch.price_per_hour,
+            "failed": launch.has_failed, "provider_status": launch.provider_status, "log_tail": launch.log_tail,
         })
     });
     let departures = history.departures.iter().map(|departure| {

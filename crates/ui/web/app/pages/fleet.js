@@ -1,4 +1,5 @@
 // The cluster's machines: load history, launches, lost workers, usage and cost.
+import { html } from "../../vendor/preact.js";
 import { useApi } from "../api.js";
 import { lineChart } from "../charts.js";
 import {
@@ -10,6 +11,7 @@ import {
   meter,
   notice,
   panel,
+  pre,
   row,
   select,
   small,
@@ -53,6 +55,19 @@ export const Load = () =>
     ];
   });
 
+const launchState = (launch) => [
+  badge(launch.failed ? "failed" : launch.state),
+  small(launch.end_reason),
+  small(launch.provider_status),
+  launch.log_tail && html`<details><summary>Last log lines</summary>${pre(launch.log_tail)}</details>`,
+];
+
+function spendingMeter(cost, limit) {
+  if (!limit) return null;
+  if ((cost ?? 0) < limit) return meter(cost, limit, money(limit));
+  return meter(limit, limit, [badge("spent", "bad"), " ", money(limit)], "bad");
+}
+
 export const Machines = () =>
   loaded(useApi("Machines", "/cluster/machines", 3), ({ autoscaler, launches, departures }) => [
     notice(autoscaler?.problem, "warn"),
@@ -62,6 +77,9 @@ export const Machines = () =>
         Limits: `${autoscaler.min_workers} to ${autoscaler.max_workers}`,
         "Workers needed": autoscaler.desired_workers,
         Starting: autoscaler.starting_workers,
+        Outdated: autoscaler.outdated_workers,
+        "Cost this month": money(autoscaler.monthly_spending),
+        "Spending limit": spendingMeter(autoscaler.monthly_spending, autoscaler.monthly_spending_limit),
       }),
     panel(
       "Launches",
@@ -70,7 +88,7 @@ export const Machines = () =>
         [
           ["Machine", (launch) => [launch.id, small(launch.machine)]],
           ["Launched", (launch) => [time(launch.requested_ms), small(launch.reason)], "wrap"],
-          ["State", (launch) => [badge(launch.state), small(launch.end_reason)], "wrap"],
+          ["State", launchState, "wrap"],
           ["Boot time", (launch) => duration(launch.joined_ms && launch.joined_ms - launch.requested_ms), "number"],
           ["Lifetime", (launch) => duration((launch.ended_ms ?? Date.now()) - launch.requested_ms), "number"],
           ["Price per hour", (launch) => number(launch.price_per_hour), "number"],
@@ -100,12 +118,6 @@ function listRecentMonths() {
   return Array.from({ length: 12 }, (_, age) => start(age).toISOString().slice(0, 7));
 }
 
-function budgetMeter({ usage, monthly_budget: budget }) {
-  if (!budget) return null;
-  if ((usage?.cost ?? 0) < budget) return meter(usage?.cost, budget, money(budget));
-  return meter(budget, budget, [badge("budget spent", "bad"), " ", money(budget)], "bad");
-}
-
 export const Usage = () =>
   loaded(useApi("Usage", url("/usage", { month: param("month") }), 10), ({ month, idle, namespaces, ...report }) => [
     row(select("Month", "month", listRecentMonths(), month), small("Calendar months in UTC")),
@@ -122,7 +134,7 @@ export const Usage = () =>
           ["Namespace", (entry) => entry.namespace],
           ["Worker time", ({ usage }) => workerTime(usage), "number"],
           ["Cost", ({ usage }) => money(usage?.cost), "number"],
-          ["Budget", budgetMeter, "number"],
+          ["Budget", (entry) => spendingMeter(entry.usage?.cost, entry.monthly_budget), "number"],
         ],
         "No work ran in this month.",
       ),
