@@ -29,6 +29,9 @@ pub type CounterMetric = Counter<u64>;
 /// An integer gauge.
 pub type GaugeMetric = Gauge<i64>;
 
+/// A gauge of fractional amounts.
+pub type FloatGauge = Gauge<f64, AtomicU64>;
+
 /// A histogram of ratios.
 pub type RatioHistogram = Histogram;
 
@@ -120,6 +123,11 @@ impl MetricsRegistry {
     /// Registers a gauge.
     pub fn gauge(&mut self, name: &str, help: &str) -> GaugeMetric {
         self.register(name, help, GaugeMetric::default())
+    }
+
+    /// Registers a gauge of fractional amounts.
+    pub fn float_gauge(&mut self, name: &str, help: &str) -> FloatGauge {
+        self.register(name, help, FloatGauge::default())
     }
 
     /// Registers a counter of seconds. Its name is exported with the suffix `_total`.
