@@ -80,6 +80,9 @@ pub struct CatalogTable {
     pub narrow_columns: Vec<String>,
     /// Whether the types of the partition columns follow from the directories, because release 0.4.0 did not record them.
     pub guesses_partitions: bool,
+    /// Whether `INSERT OVERWRITE` replaces only the partitions that it writes. Without a value, the session decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dynamic_overwrite: Option<bool>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +111,24 @@ impl CatalogTable {
             comments: BTreeMap::new(),
             narrow_columns: Vec::new(),
             guesses_partitions: false,
+            dynamic_overwrite: None,
         }
+    }
+
+    /// Sets or removes the option `partitionOverwriteMode`.
+    pub fn set_overwrite_mode(&mut self, mode: Option<&str>) -> Result<(), JobError> {
+        self.dynamic_overwrite = match mode.map(str::to_lowercase).as_deref() {
+            None => None,
+            Some(_) if self.format != TableFormat::Parquet => {
+                return Err(statement_error("only a Parquet table has the option partitionOverwriteMode", "remove it"));
+            }
+            Some("static") => Some(false),
+            Some("dynamic") => Some(true),
+            Some(other) => {
+                return Err(statement_error(format!("unknown partitionOverwriteMode `{other}`"), "use static or dynamic"));
+            }
+        };
+        Ok(())
     }
 
     /// Adds the format and the column types to a table that reads this one's files.

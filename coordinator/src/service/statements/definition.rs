@@ -91,6 +91,18 @@ async fn define(runner: &StatementRunner<'_>, name: &str, object: &CatalogObject
         .await
 }
 
+/// Sets or removes the option `partitionOverwriteMode` of a table.
+pub(super) async fn change_overwrite_mode(runner: &StatementRunner<'_>, name: &str, mode: Option<&str>) -> StatementResult {
+    let name = qualify_unhidden(runner, name)?;
+    let description = format!("ALTER {name}");
+    runner
+        .change(&description, &|state, _| match state.objects.get_mut(&name) {
+            Some(CatalogObject::Table(table)) => table.set_overwrite_mode(mode),
+            _ => Err(statement_error(format!("`{name}` is not a table of the catalog"), "SHOW ALL TABLES lists its names")),
+        })
+        .await
+}
+
 pub(super) async fn create_table(
     runner: &StatementRunner<'_>,
     creation: &CreateTarget,
@@ -125,7 +137,8 @@ pub(super) async fn create_table(
             if declared.query.is_none()
                 && (declared.columns.is_empty() || (!is_emptied && warehouse.has_files(&table.location).await?))
             {
-                let table = Box::pin(register_files(runner, declared, table)).await?;
+                let mut table = Box::pin(register_files(runner, declared, table)).await?;
+                table.set_overwrite_mode(declared.overwrite_mode.as_deref())?;
                 return define(runner, &name, &CatalogObject::Table(Box::new(table)), creation.if_exists).await;
             }
             is_in_place = replaced.is_some_and(|previous| previous.location == table.location) || (replaces && table.has_log());
@@ -201,6 +214,7 @@ async fn plan_table(
     let comments = declared.columns.iter().map(|column| (column.name.as_str(), &column.comment)).chain([("", &declared.comment)]);
     table.comments = comments.filter_map(|(name, text)| Some((name.to_owned(), text.clone()?))).collect::<BTreeMap<_, _>>();
     table.partition_by.clone_from(&declared.partition_by);
+    table.set_overwrite_mode(declared.overwrite_mode.as_deref())?;
     let items: Vec<String> = declared
         .columns
         .iter()

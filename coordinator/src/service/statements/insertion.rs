@@ -65,7 +65,8 @@ pub(super) async fn insert(
     if table.has_log() {
         runner.settings.label_commit(&mut job.write.options);
     }
-    let is_dynamic = runner.settings.dynamic_overwrite && insertion.query.is_some() && insertion.replace_where.is_none();
+    let prefers_dynamic = table.dynamic_overwrite.unwrap_or(runner.settings.dynamic_overwrite);
+    let is_dynamic = prefers_dynamic && insertion.query.is_some() && insertion.replace_where.is_none();
     if insertion.overwrites && is_dynamic && constants.len() < table.partition_by.len() {
         job.write.mode = WriteMode::OverwritePartitions;
     } else if insertion.overwrites {

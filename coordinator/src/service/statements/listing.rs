@@ -18,7 +18,8 @@ use crate::catalog::outputs::refresh_columns;
 use crate::catalog::state::{CatalogObject, TableOwnership, split_name, statement_error};
 
 const DESCRIPTION: [&str; 3] = ["col_name", "data_type", "comment"];
-const PROPERTIES: [&str; 7] = ["Database", "Table", "Type", "Provider", "Location", "Comment", "Narrow Columns"];
+const PROPERTIES: [&str; 8] =
+    ["Database", "Table", "Type", "Provider", "Location", "Comment", "Narrow Columns", "Overwrite Mode"];
 
 type TextRow = Vec<Option<String>>;
 
@@ -46,7 +47,7 @@ pub(super) async fn show(runner: &StatementRunner<'_>, listing: &ShowStatement) 
         }
         ShowStatement::AllTables => {
             let rows: Vec<_> = runner.state.objects.iter().map(|(name, object)| list_properties(runner, name, object)).collect();
-            to_result(&["database", "name", "type", "format", "location", "comment", "narrow_columns"], &rows)
+            to_result(&["database", "name", "type", "format", "location", "comment", "narrow_columns", "overwrite_mode"], &rows)
         }
         ShowStatement::Database(name) => {
             let name = name.to_lowercase();
@@ -163,6 +164,8 @@ fn list_properties(runner: &StatementRunner<'_>, name: &str, object: &CatalogObj
     row.push(table.map(|table| runner.warehouse.locate(table)));
     row.push(table.and_then(|table| table.comments.get("").cloned()));
     row.push(table.map(|table| table.narrow_columns.join(", ")).filter(|columns| !columns.is_empty()));
+    let mode = table.and_then(|table| table.dynamic_overwrite).map(|is_dynamic| if is_dynamic { "dynamic" } else { "static" });
+    row.push(mode.map(str::to_owned));
     row
 }
 

@@ -14,9 +14,13 @@ use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::table_change::not_delta_error;
 use sheaf_table_spec::table_version::{VersionSelector, parse_as_of};
 
+use super::definition::change_overwrite_mode;
 use super::insertion::find_target;
 use super::runner::{StatementOutcome, StatementRequest, StatementRunner};
 use crate::tenancy;
+
+/// The only property of a Parquet table. As in Spark, the prefix marks an option.
+const OVERWRITE_MODE: &str = "option.partitionOverwriteMode";
 
 /// Returns the canonical location of a Delta table.
 pub(super) async fn locate_table(runner: &StatementRunner<'_>, name: &str) -> Result<String, ExecutionError> {
@@ -41,6 +45,13 @@ pub(super) async fn maintain(
     name: &str,
     change: &TableMaintenance,
 ) -> Result<StatementOutcome, ExecutionError> {
+    if let TableMaintenance::Properties(changes) = change
+        && changes.len() == 1
+        && let Some(mode) = changes.get(OVERWRITE_MODE)
+    {
+        return Box::pin(change_overwrite_mode(runner, name, mode.as_deref())).await;
+    }
+
     let StatementRequest { user, namespace, key, .. } = runner.request;
     let stores = &runner.context.execution.stores;
     let location = locate_table(runner, name).await?;

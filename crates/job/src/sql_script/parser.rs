@@ -230,6 +230,7 @@ impl<'a> StatementParser<'a> {
                 self.location = Some(self.rest.start - 1);
                 table.location = Some(value);
             }
+            "partitionoverwritemode" => table.overwrite_mode = Some(value),
             "header" => table.csv.header = value.to_lowercase().parse().ok()?,
             "delimiter" | "sep" => table.csv.delimiter = Some(value.parse::<char>().ok().filter(char::is_ascii)?),
             _ => return None,

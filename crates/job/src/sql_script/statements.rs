@@ -70,6 +70,8 @@ pub struct TableDeclaration {
     pub format: Option<TableFormat>,
     /// The `OPTIONS` of CSV files.
     pub csv: CsvOptions,
+    /// The option `partitionOverwriteMode`.
+    pub overwrite_mode: Option<String>,
     /// `PARTITIONED BY`.
     pub partition_by: Vec<String>,
     /// `LOCATION`, which makes the table external.
