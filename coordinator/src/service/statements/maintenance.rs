@@ -5,7 +5,7 @@ use std::time::Duration;
 use sheaf_dataset::query::JOB_PATH;
 use sheaf_errors::ExecutionError;
 use sheaf_formats::delta::commit::DeltaWriteOptions;
-use sheaf_formats::delta::maintenance::{change_properties, restore};
+use sheaf_formats::delta::maintenance::{change_properties, restore, vacuum_table};
 use sheaf_formats::delta::vacuum;
 use sheaf_job::Job;
 use sheaf_job::sql_script::statements::TableMaintenance;
@@ -36,8 +36,13 @@ pub(super) async fn list_expired_files(
     location: &str,
     retention: Option<Duration>,
 ) -> Result<Vec<String>, ExecutionError> {
-    let may_be_short = runner.settings.delta.as_ref().is_some_and(|delta| delta.allows_short_retention);
-    Ok(Box::pin(vacuum::list_expired_files(&runner.context.execution.stores, location, retention, may_be_short)).await?)
+    let stores = &runner.context.execution.stores;
+    let files = Box::pin(vacuum::list_expired_files(stores, location, retention, allows_short_retention(runner))).await?;
+    Ok(files.into_iter().map(|file| file.location).collect())
+}
+
+fn allows_short_retention(runner: &StatementRunner<'_>) -> bool {
+    runner.settings.delta.as_ref().is_some_and(|delta| delta.allows_short_retention)
 }
 
 pub(super) async fn maintain(
@@ -79,8 +84,7 @@ pub(super) async fn maintain(
             Box::pin(restore(stores, &location, commit, VersionSelector::AsOf { millis })).await?;
         }
         TableMaintenance::Vacuum(retention) => {
-            let files = list_expired_files(runner, &location, *retention).await?;
-            Box::pin(vacuum::delete_files(stores, files)).await?;
+            Box::pin(vacuum_table(stores, &location, commit, *retention, allows_short_retention(runner))).await?;
         }
     }
     Ok(StatementOutcome::Done(Vec::new()))

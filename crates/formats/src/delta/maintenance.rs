@@ -1,8 +1,9 @@
-//! Commits that write no data file: changes of table properties, and `RESTORE`.
+//! Commits that write no data file: changes of table properties, `RESTORE`, and the start of `VACUUM`.
 //!
 //! Each is derived from the table's latest version at every attempt, and has the transaction of its run, so it happens once.
 
 use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
 
 use chrono::Utc;
 use delta_kernel::table_features::TableFeature;
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
+use sheaf_table_spec::AppTransaction;
 use sheaf_table_spec::table_version::{VersionSelector, unavailable_version};
 
 use super::commit::{DeltaWriteOptions, PendingCommit, describe_existing_file, metadata_actions};
@@ -22,12 +24,16 @@ use super::layout::DeltaLayout;
 use super::log::{DeltaDataFile, WRITER_TAG};
 use super::properties::{PropertyChanges, normalize};
 use super::replay_cache::active_files;
+use super::vacuum::{delete_files, find_last_uses, list_expired_files};
 use super::versions::{load_snapshot, locate_objects};
 use super::write::{NextVersion, WriteError, commit_version, committed_rows, require_table};
 
 /// Later writer versions keep state in the metadata that must not go back, such as the highest column ID.
 const MAX_REVERSIBLE_WRITER_VERSION: i32 = 4;
 const CONCURRENT_LOOKUPS: usize = 32;
+
+/// The application whose transaction version is the *vacuum horizon*: the time of the latest tombstone whose file may be deleted.
+const VACUUM_APP_ID: &str = "sheaf-vacuum";
 
 /// Returns the properties of the table in a directory.
 pub async fn read_properties(stores: &StoreRegistry, table_dir: &str) -> Result<BTreeMap<String, String>, DataError> {
@@ -67,6 +73,46 @@ pub async fn change_properties(
     .await
 }
 
+/// Deletes the expired files. It first commits its horizon, so that the log orders it with every `RESTORE`: an earlier one
+/// keeps its files, and a later one is rejected.
+pub async fn vacuum_table(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    options: DeltaWriteOptions,
+    retention: Option<Duration>,
+    may_be_short: bool,
+) -> Result<(), DataError> {
+    let mut files = list_expired_files(stores, table_dir, retention, may_be_short).await?;
+    let horizon = files.iter().filter_map(|file| file.removed_ms).max();
+    if let Some(horizon_ms) = horizon {
+        commit_horizon(stores, table_dir, options, horizon_ms).await?;
+        // Some files may have been restored before that commit.
+        files = list_expired_files(stores, table_dir, retention, may_be_short).await?;
+        files.retain(|file| file.removed_ms.is_none_or(|time_ms| time_ms <= horizon_ms));
+    }
+    let locations: Vec<String> = files.into_iter().map(|file| file.location).collect();
+    delete_files(stores, locations).await
+}
+
+async fn commit_horizon(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    mut options: DeltaWriteOptions,
+    horizon_ms: i64,
+) -> Result<(), DataError> {
+    options.options.transaction = Some(AppTransaction { app_id: VACUUM_APP_ID.to_owned(), version: horizon_ms });
+    commit_version(stores, table_dir, move |table, engine| {
+        let snapshot = require_table(table)?;
+        if snapshot.get_app_id_version(VACUUM_APP_ID, engine)?.is_some_and(|time_ms| time_ms >= horizon_ms) {
+            return Ok(None);
+        }
+        check_protocol(&snapshot)?;
+        let actions = start_commit(&snapshot, engine, options, &[], "VACUUM START", json!({}))?;
+        Ok(Some(NextVersion::after(&snapshot, actions)))
+    })
+    .await
+}
+
 /// Commits a version with the files and the metadata of an earlier one.
 pub async fn restore(
     stores: &StoreRegistry,
@@ -75,6 +121,7 @@ pub async fn restore(
     version: VersionSelector<'_>,
 ) -> Result<(), DataError> {
     let earlier = load_snapshot(stores, table_dir, version, "").await?;
+    let root = stores.canonical(table_dir)?;
     let log_stores = stores.clone();
     commit_version(stores, table_dir, move |table, engine| {
         let current = require_table(table)?;
@@ -82,7 +129,7 @@ pub async fn restore(
             return Ok(None);
         }
         check_restorable(&current, &earlier)?;
-        let actions = restore_actions(&log_stores, engine, options, &current, &earlier)?;
+        let actions = restore_actions(&log_stores, &root, engine, options, &current, &earlier)?;
         Ok(Some(NextVersion::after(&current, actions)))
     })
     .await
@@ -110,6 +157,7 @@ fn check_restorable(current: &Snapshot, earlier: &Snapshot) -> Result<(), JobErr
 /// This function blocks.
 fn restore_actions(
     stores: &StoreRegistry,
+    root: &str,
     engine: &KernelEngine,
     options: DeltaWriteOptions,
     current: &SnapshotRef,
@@ -123,6 +171,10 @@ fn restore_actions(
     removed.retain(|file| !wanted.contains(&identify(file)));
     restored.retain(|file| !present.contains(&identify(file)));
     engine.runtime.block_on(check_files_exist(stores, earlier, &restored))?;
+    if let Some(location) = find_vacuumed_file(stores, root, engine, current, &restored)? {
+        let cause = format!("VACUUM has begun to delete {location}");
+        return Err(unavailable_version("", earlier.version() as i64, &cause).into());
+    }
 
     let mut actions =
         start_commit(current, engine, options, &removed, "RESTORE", json!({"version": earlier.version().to_string()}))?;
@@ -143,6 +195,30 @@ fn restore_actions(
         actions.push(json!({"add": add}));
     }
     Ok(actions)
+}
+
+/// Returns the location of a file that was removed at or before the vacuum horizon. This function blocks.
+fn find_vacuumed_file(
+    stores: &StoreRegistry,
+    root: &str,
+    engine: &KernelEngine,
+    current: &SnapshotRef,
+    files: &[DeltaDataFile],
+) -> Result<Option<String>, WriteError> {
+    let Some(horizon_ms) = current.get_app_id_version(VACUUM_APP_ID, engine)? else { return Ok(None) };
+    let entries = engine.runtime.block_on(stores.list_entries(root))?;
+    let last_uses = find_last_uses(stores, root, current, engine, &entries)?;
+
+    let directory = format!("{root}/");
+    for file in files {
+        for location in locate_objects(current.table_root(), &file.path, file.vector_descriptor())? {
+            let location = stores.canonical(&location)?;
+            if location.starts_with(&directory) && last_uses.get(&location).is_none_or(|time_ms| *time_ms <= horizon_ms) {
+                return Ok(Some(location));
+            }
+        }
+    }
+    Ok(None)
 }
 
 async fn check_files_exist(stores: &StoreRegistry, snapshot: &Snapshot, files: &[DeltaDataFile]) -> Result<(), DataError> {

@@ -36,13 +36,22 @@ pub const UNCOMMITTED: &str = "_uncommitted";
 const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 const CONCURRENT_READS: usize = 16;
 
-/// Returns the locations of the expired files. A `retention` below the table's own is an error, unless it `may_be_short`.
+/// A file that `VACUUM` may delete.
+#[derive(Debug)]
+pub struct ExpiredFile {
+    /// The canonical location.
+    pub location: String,
+    /// The time of its last tombstone, if the log mentions it.
+    pub(super) removed_ms: Option<i64>,
+}
+
+/// Returns the expired files. A `retention` below the table's own is an error, unless it `may_be_short`.
 pub async fn list_expired_files(
     stores: &StoreRegistry,
     table_dir: &str,
     retention: Option<Duration>,
     may_be_short: bool,
-) -> Result<Vec<String>, DataError> {
+) -> Result<Vec<ExpiredFile>, DataError> {
     let root = stores.canonical(table_dir)?;
     let now_ms = Utc::now().timestamp_millis();
     // The log is read second, so that it has every commit that was complete during the listing.
@@ -61,15 +70,16 @@ pub async fn list_expired_files(
         let mut expired = Vec::new();
         for ObjectEntry { name, modified_ms, .. } in &entries {
             let location = format!("{root}/{name}");
-            let is_expired = match last_uses.get(&location) {
-                Some(time_ms) => is_older(*time_ms, retention),
+            let removed_ms = last_uses.get(&location).copied();
+            let is_expired = match removed_ms {
+                Some(time_ms) => is_older(time_ms, retention),
                 None => is_data_file(name) && is_older(*modified_ms, retention.max(DEFAULT_RETENTION)),
             };
             let is_reserved =
                 name.starts_with("_delta_log/") || name.match_indices('/').any(|(end, _)| reserved.contains(&name[..end]));
             // Deleting a link would delete its target.
             if is_expired && !is_reserved && log_stores.canonical(&location).is_ok_and(|target| target == location) {
-                expired.push(location);
+                expired.push(ExpiredFile { location, removed_ms });
             }
         }
         Ok(expired)
@@ -78,7 +88,7 @@ pub async fn list_expired_files(
 }
 
 /// Deletes the result of [`list_expired_files`], and the local directories of the runs that have no other files.
-pub async fn delete_files(stores: &StoreRegistry, files: Vec<String>) -> Result<(), DataError> {
+pub(super) async fn delete_files(stores: &StoreRegistry, files: Vec<String>) -> Result<(), DataError> {
     with_store_retries(|| stores.delete_all(files.clone())).await?;
     let parents: BTreeSet<&str> = files.iter().filter_map(|file| Some(file.rsplit_once('/')?.0)).collect();
     for parent in parents {
@@ -114,7 +124,7 @@ fn choose_retention(snapshot: &Snapshot, requested: Option<Duration>, may_be_sho
 }
 
 /// Returns the time until which the table needed each file that its log mentions, by canonical location. This function blocks.
-fn find_last_uses(
+pub(super) fn find_last_uses(
     stores: &StoreRegistry,
     root: &str,
     snapshot: &SnapshotRef,
