@@ -103,6 +103,9 @@ pub struct CliArgs {
     /// Log format, `text` or `json`; child processes inherit it
     #[arg(long, global = true, env = "SHEAF_LOG_FORMAT", default_value = "text", value_name = "FORMAT", value_parser = parse_log_format, hide_env_values = true)]
     pub log_format: LogFormat,
+    /// The user's terms for a generated job, as JSON
+    #[arg(long, hide = true, value_parser = crate::source_map::SourceMap::parse)]
+    pub source_map: Option<crate::source_map::SourceMap>,
     /// The subcommand to run.
     #[command(subcommand)]
     pub command: CliCommand,

@@ -17,6 +17,7 @@ mod machine_memory;
 mod open_file_limit;
 pub mod render;
 pub mod row_output;
+pub mod source_map;
 mod starter_job;
 pub mod top;
 pub mod watch;

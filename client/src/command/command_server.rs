@@ -20,7 +20,7 @@ use sheaf_errors::ExitReason;
 use tokio::runtime::Runtime;
 
 use super::scorer_cache::ScorerCache;
-use super::{build_runtime, execute, models, predict, report_failure, spark_syntax};
+use super::{build_runtime, diagnostics, execute, models, predict, report_failure, spark_syntax};
 use crate::cli::{self, CliArgs, CliCommand, ModelsCommand};
 use crate::error::CommandError;
 use crate::watch::{CANCEL_GRACE, interrupted};
@@ -61,7 +61,10 @@ fn answer_requests(marker: &str, runtime: &Runtime) -> io::Result<()> {
 
         let mut input = FramedMessage::new();
         let exit = match cli::parse_with(&mut parser, arguments.split(|byte| *byte == 0).map(OsStr::from_bytes)) {
-            Ok(cli) => run_command(cli.command, &input, &mut cache, runtime).unwrap_or_else(report_failure),
+            Ok(cli) => {
+                diagnostics::set_source_map(cli.source_map);
+                run_command(cli.command, &input, &mut cache, runtime).unwrap_or_else(report_failure)
+            }
             Err(exit) => exit,
         };
         io::stdout().write_all(marker.as_bytes())?;

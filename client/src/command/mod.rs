@@ -85,13 +85,14 @@ use crate::render::report::{job_result_with_flags, store_option};
 /// Runs a command, prints its error if it fails, and returns the exit code.
 pub fn dispatch(cli: CliArgs) -> ExitReason {
     telemetry::init(default_log_filter(&cli.command), cli.log_format);
+    diagnostics::set_source_map(cli.source_map);
     execute(cli.command).unwrap_or_else(report_failure)
 }
 
 /// Prints the error of a command, and returns its exit code.
 fn report_failure(failure: CommandError) -> ExitReason {
     if !failure.message.is_empty() {
-        eprintln!("error: {}", escape_message(&failure.message));
+        eprintln!("error: {}", diagnostics::format_message(&failure.message));
     }
     diagnostics::report_error(&failure);
     failure.exit
@@ -265,7 +266,7 @@ fn print_json(value: &serde_json::Value) -> Result<ExitReason, CommandError> {
 
 /// Prints a warning on standard error, with control characters escaped.
 fn print_warning(warning: &str) {
-    eprintln!("warning: {}", escape_message(warning));
+    eprintln!("warning: {}", diagnostics::format_message(warning));
     diagnostics::report_warning(warning);
 }
 

@@ -11,11 +11,11 @@ use sheaf_storage::connections::{CONNECTIONS_VARIABLE, ConnectionConfig};
 use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_remote};
 
+use super::diagnostics::{format_message, source_map};
 use crate::cli::{ClusterArgs, JobFileArgs, PythonArgs, StoreArgs};
 use crate::embedded::EmbeddedOptions;
 use crate::error::{CommandError, exit_code_for_kind};
 use crate::machine_memory::default_worker_memory;
-use crate::render::escape::escape_message;
 
 /// Hint for a local command that accesses a location that is not allowed.
 const ALLOW_ROOT_HINT: &str = "allow its directory or bucket with `--allow-root DIR` or `--allow-root s3://BUCKET`; credentials beyond the cloud \
@@ -59,7 +59,8 @@ pub fn load_job_file(args: &JobFileArgs) -> Result<LoadedJobFile, CommandError> 
     match file::read(&source, &overrides) {
         Ok(file) => {
             for note in &file.notes {
-                eprintln!("note: {name}:{}:{}: {}", note.line, note.column, escape_message(&note.message));
+                let location = source.describe_location(note.line, note.column, source_map().caller.as_deref());
+                eprintln!("note: {location}: {}", format_message(&note.message));
             }
             Ok(LoadedJobFile { source, file, directory, env: env.try_iter().collect() })
         }
@@ -86,7 +87,9 @@ impl LoadedJobFile {
 /// Prints diagnostics to standard error. The returned error has no message, so nothing is printed twice.
 fn print_diagnostics(source: &JobSource, diagnostics: &[JobDiagnostic]) -> CommandError {
     use std::io::IsTerminal as _;
-    eprint!("{}", file::render(source, diagnostics, std::io::stderr().is_terminal()));
+    let map = source_map();
+    let text = file::render_for_caller(source, diagnostics, std::io::stderr().is_terminal(), map.caller.as_deref());
+    eprint!("{}", map.restore_names(&text));
     let problems =
         diagnostics.iter().map(|found| JobError { hint: found.hint.clone(), ..JobError::at(&found.path, &found.message) });
     CommandError { problems: problems.collect(), ..CommandError::usage("") }

@@ -25,6 +25,7 @@ use sheaf_table_spec::table_change::ChangeCounts;
 use sheaf_table_spec::{SqlDialect, SqlQuery};
 use tonic::{Status, Streaming};
 
+use super::diagnostics::source_map;
 use super::remote::{RemoteCluster, UploadSources};
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::scoring_input::implicit_root;
@@ -486,7 +487,7 @@ async fn receive_result(
                 }
             }
             Some(Part::Progress(update)) => update_progress(&phase, &update),
-            Some(Part::Plan(text)) => plan = Some(text),
+            Some(Part::Plan(text)) => plan = Some(source_map().restore_names(&text)),
             Some(Part::End(v1::QueryEnd { error: Some(error), .. })) => {
                 return Err(ExecutionError::from(job_error_from_proto(error)).into());
             }

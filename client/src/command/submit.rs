@@ -10,7 +10,7 @@ use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_proto::v1;
 use sheaf_requests::job_request::JobRequest;
 
-use super::diagnostics::print_status;
+use super::diagnostics::{print_status, report_warning};
 use super::python::{check_remote_job, pin_job};
 use super::remote::{RemoteCluster, UploadSources, format_cluster_flags};
 use super::{print, print_job_result, print_json, setup, with_timeout};
@@ -224,6 +224,7 @@ impl JobWaiter {
             }
         };
         if let Some(result) = &outcome.result {
+            result.warnings.iter().flatten().for_each(|warning| report_warning(warning));
             let mut cluster_flags = None;
             if let Some(connect) = self.token_connection.as_ref().filter(|_| self.output == OutputFormat::Table) {
                 let summary =

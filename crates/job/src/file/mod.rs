@@ -29,7 +29,7 @@ use sheaf_errors::JobError;
 
 use crate::Job;
 pub use params::parse_query_param;
-pub use render::render;
+pub use render::{render, render_for_caller};
 pub use schema::schema;
 pub use sections::publish::is_registry_name;
 pub use sections::steps::find_step;

@@ -19,9 +19,24 @@ struct Style {
 const PLAIN: Style = Style { error: "", frame: "", bold: "", reset: "" };
 const COLOR: Style = Style { error: "\x1b[1;31m", frame: "\x1b[1;34m", bold: "\x1b[1m", reset: "\x1b[0m" };
 
+impl JobSource {
+    /// Returns `FILE:LINE:COLUMN`, or else the `caller` that has generated the file, with the line's top-level key for `{section}`.
+    pub fn describe_location(&self, line: usize, column: usize, caller: Option<&str>) -> String {
+        let Some(caller) = caller else { return format!("{}:{line}:{column}", self.name) };
+        let sections = self.text.lines().take(line.max(1)).filter(|text| text.starts_with(char::is_alphabetic));
+        let key = sections.last().and_then(|text| text.split(':').next());
+        caller.replace("{section}", key.unwrap_or_default())
+    }
+}
+
 /// Renders diagnostics, separated by blank lines and ending with a newline. Control characters from the file never
 /// reach the terminal.
 pub fn render(source: &JobSource, diagnostics: &[JobDiagnostic], color: bool) -> String {
+    render_for_caller(source, diagnostics, color, None)
+}
+
+/// Like [`render`], but names the `caller` that has generated the file, if there is one, in place of positions.
+pub fn render_for_caller(source: &JobSource, diagnostics: &[JobDiagnostic], color: bool, caller: Option<&str>) -> String {
     let style = if color { &COLOR } else { &PLAIN };
     let lines: Vec<&str> = source.text.strip_prefix('\u{feff}').unwrap_or(&source.text).lines().collect();
     let mut out = String::new();
@@ -29,24 +44,34 @@ pub fn render(source: &JobSource, diagnostics: &[JobDiagnostic], color: bool) ->
         if i > 0 {
             out.push('\n');
         }
-        render_diagnostic(&mut out, &source.name, &lines, diagnostic, style);
+        render_diagnostic(&mut out, source, caller, &lines, diagnostic, style);
     }
     out
 }
 
-fn render_diagnostic(out: &mut String, name: &str, lines: &[&str], diagnostic: &JobDiagnostic, style: &Style) {
+fn render_diagnostic(
+    out: &mut String,
+    source: &JobSource,
+    caller: Option<&str>,
+    lines: &[&str],
+    diagnostic: &JobDiagnostic,
+    style: &Style,
+) {
     let Style { error, frame, bold, reset } = style;
     // Writing to a string cannot fail.
     let _ = writeln!(out, "{error}error{reset}{bold}: {}{reset}", sanitize(&diagnostic.message, 0));
     let line = diagnostic.line.checked_sub(1).and_then(|l| lines.get(l));
     let margin = " ".repeat(diagnostic.line.to_string().len());
+    let location = source.describe_location(diagnostic.line, diagnostic.column, caller);
     if let Some(line) = line {
+        let number = if caller.is_some() { margin.clone() } else { diagnostic.line.to_string() };
         let (text, caret_offset, width) = excerpt(line, diagnostic.column, diagnostic.width);
-        let _ = writeln!(out, "{margin}{frame}-->{reset} {}:{}:{}", sanitize(name, 0), diagnostic.line, diagnostic.column);
+        let _ = writeln!(out, "{margin}{frame}-->{reset} {}", sanitize(&location, 0));
         let _ = writeln!(out, "{margin} {frame}|{reset}");
-        let _ = writeln!(out, "{frame}{} |{reset} {text}", diagnostic.line);
+        let _ = writeln!(out, "{frame}{number} |{reset} {text}");
         let _ = writeln!(out, "{margin} {frame}|{reset} {}{error}{}{reset}", " ".repeat(caret_offset), "^".repeat(width));
     } else {
+        let name = if caller.is_some() { &location } else { &source.name };
         let _ = writeln!(out, "{margin}{frame}-->{reset} {}", sanitize(name, 0));
     }
     if let Some(hint) = &diagnostic.hint {
