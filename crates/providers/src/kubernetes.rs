@@ -3,44 +3,30 @@
 //! A pod is named after its launch, so a repeated request cannot create a second one.
 
 pub(crate) mod pod;
+pub(crate) mod status;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use reqwest::{Certificate, Client, Method, StatusCode};
 use serde::Deserialize;
-use serde_json::Value;
-use sheaf_errors::DiagnosticCode;
+use serde::de::DeserializeOwned;
 use sheaf_errors::truncate_message;
-use tracing::warn;
+use tokio::sync::Mutex;
 
+use self::status::{ListedPod, ObjectList, WarningEvent};
 use crate::error::{ProviderError, file_error, require};
 use crate::file::ClusterFile;
 use crate::http::{RETRY_PERIOD, RetryTimer, build_client, is_transient_status, send};
-use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, LaunchedMachine, WorkerLaunch, WorkerProvider};
+use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, LaunchedMachine, MachineDiagnosis, WorkerLaunch, WorkerProvider};
 
 /// The directory in which a pod finds its service account's credentials.
 const SERVICE_ACCOUNT_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-#[derive(Deserialize)]
-struct PodList {
-    items: Vec<ListedPod>,
-}
-
-#[derive(Deserialize)]
-struct ListedPod {
-    metadata: PodMetadata,
-    status: Value,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct PodMetadata {
-    labels: BTreeMap<String, String>,
-    deletion_timestamp: Option<String>,
-}
+/// The time after which a pod that has ended is deleted, even if no launch record refers to it.
+const ENDED_POD_LIFETIME: Duration = Duration::from_secs(300);
 
 /// The body of an error response.
 #[derive(Default, Deserialize)]
@@ -56,9 +42,12 @@ pub(crate) struct KubernetesProvider {
     file: ClusterFile,
     client: Client,
     pods_url: String,
+    events_url: String,
     /// The subresource `scale` of the coordinators' StatefulSet.
     scale_url: String,
     token_file: PathBuf,
+    /// The time at which each launch was first listed as ended.
+    ended_since: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl KubernetesProvider {
@@ -80,13 +69,21 @@ impl KubernetesProvider {
             file: file.clone(),
             client: build_client(authorities.into_iter().fold(builder, reqwest::ClientBuilder::add_root_certificate))?,
             pods_url: format!("{endpoint}/api/v1/namespaces/{}/pods", settings.namespace),
+            events_url: format!("{endpoint}/api/v1/namespaces/{}/events", settings.namespace),
             scale_url,
             token_file: credentials.join("token"),
+            ended_since: Mutex::default(),
         })
     }
 
     fn pod_name(&self, launch_id: &str) -> String {
         format!("{}-{launch_id}", self.cluster_id)
+    }
+
+    async fn list_objects<T: DeserializeOwned>(&self, url: &str) -> Result<ObjectList<T>, ProviderError> {
+        let text = self.call(Method::GET, url, "").await?;
+        serde_json::from_slice(text.as_bytes())
+            .map_err(|error| ProviderError::Transient(format!("Kubernetes returned an invalid list: {error}")))
     }
 
     /// Sends a request, and repeats it after transient errors.
@@ -143,26 +140,45 @@ impl WorkerProvider for KubernetesProvider {
         Ok(LaunchedMachine { description: format!("pod {name}"), price_per_hour: self.file.workers.price_per_hour })
     }
 
-    /// Also deletes the pods that have ended, which Kubernetes would keep.
+    /// A pod that has ended stays for its diagnosis, until its launch is terminated.
     async fn list(&self) -> Result<Vec<String>, ProviderError> {
         let url = format!("{}?labelSelector={CLUSTER_TAG}%3D{},{LAUNCH_TAG}", self.pods_url, self.cluster_id);
-        let text = self.call(Method::GET, &url, "").await?;
-        let pods: PodList = serde_json::from_str(&text)
-            .map_err(|error| ProviderError::Transient(format!("Kubernetes returned an invalid list of pods: {error}")))?;
+        let pods = self.list_objects::<ListedPod>(&url).await?.items;
+        let mut ended_since = self.ended_since.lock().await;
+        let previous = std::mem::take(&mut *ended_since);
         let mut ids = Vec::new();
-        for ListedPod { mut metadata, status } in pods.items {
-            let (Some(id), None) = (metadata.labels.remove(LAUNCH_TAG), metadata.deletion_timestamp) else { continue };
-            match status["phase"].as_str() {
-                Some("Succeeded") => self.terminate(&id).await?,
-                Some("Failed") => {
-                    let reason = status.get("message").unwrap_or(&status["containerStatuses"][0]["state"]).to_string();
-                    warn!(code = %DiagnosticCode::WorkerLost, launch = %id, %reason, "a worker's pod has failed");
-                    self.terminate(&id).await?;
-                }
-                _ => ids.push(id),
+        for pod in pods {
+            let (Some(id), None) = (pod.metadata.labels.get(LAUNCH_TAG), &pod.metadata.deletion_timestamp) else { continue };
+            let since = previous.get(id).copied().unwrap_or_else(Instant::now);
+            if !pod.has_ended() {
+                ids.push(id.clone());
+            } else if since.elapsed() < ENDED_POD_LIFETIME {
+                ended_since.insert(id.clone(), since);
+            } else {
+                self.terminate(id).await?;
             }
         }
         Ok(ids)
+    }
+
+    async fn diagnose(&self, launch_id: &str) -> Result<MachineDiagnosis, ProviderError> {
+        let name = self.pod_name(launch_id);
+        // The coordinators may list pods, but not get them.
+        let url = format!("{}?fieldSelector=metadata.name%3D{name}", self.pods_url);
+        let Some(pod) = self.list_objects::<ListedPod>(&url).await?.items.pop() else { return Ok(MachineDiagnosis::default()) };
+        let mut status = pod.describe_problem();
+        let mut log = pod.crash_log().to_owned();
+
+        if pod.is_pending() && status.is_none() {
+            // Only an event tells that a volume cannot be mounted.
+            let url = format!("{}?fieldSelector=type%3DWarning,involvedObject.name%3D{name}", self.events_url);
+            status = self.list_objects::<WarningEvent>(&url).await?.describe_last();
+        } else if !pod.is_pending() && log.is_empty() {
+            let url = format!("{}/{name}/log?container={}&tailLines=40&limitBytes=65536", self.pods_url, pod::CONTAINER_NAME);
+            // The status matters most when the node does not answer.
+            log = self.call_once(&Method::GET, &url, "").await.unwrap_or_else(|error| format!("the log is unavailable: {error}"));
+        }
+        Ok(MachineDiagnosis { status: status.unwrap_or_default(), log })
     }
 
     /// Listings are consistent, and this is twice the API server's default `--request-timeout`.

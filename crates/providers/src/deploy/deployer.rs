@@ -67,6 +67,11 @@ pub(super) trait ClusterDeployer: Sync {
         Ok(None)
     }
 
+    /// Returns why a started coordinator does not run yet, if waiting may still help.
+    async fn explain_delay(&self, _plan: &ClusterPlan, _index: usize) -> Result<Option<String>, ProviderError> {
+        Ok(None)
+    }
+
     /// Removes what only other revisions needed, once all coordinators work.
     async fn clean_up(&self, _plan: &ClusterPlan) -> Result<(), ProviderError> {
         Ok(())

@@ -1,63 +1,60 @@
 //! Deployment on Kubernetes: a StatefulSet of coordinators, applied with `kubectl` so that every kind of kubeconfig works.
 //!
-//! Nothing is exposed outside Kubernetes. The operator's context reaches the coordinators through port forwarding.
+//! The operator's context reaches the coordinators through port forwarding. The update strategy is `OnDelete`: a rolling
+//! update would wait forever for the first corrected member of a group that has never formed, and cannot roll back.
 
+mod kubectl;
 mod objects;
+mod volumes;
 
-use std::io::{Seek as _, Write as _};
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::deployer::{ClusterDeployer, ProgressCallback};
+use self::objects::REVISION_ANNOTATION;
+use super::deployer::{ClusterDeployer, CoordinatorStatus, ProgressCallback};
 use super::plan::ClusterPlan;
-use crate::error::{ProviderError, ensure, file_error};
-use crate::kubernetes::pod::build_worker_pod;
-use crate::process::{background_command, isolated_command, run_to_end};
-use crate::provider::{CLUSTER_TAG, WorkerLaunch};
+use crate::error::{ProviderError, ensure};
+use crate::http::RetryTimer;
+use crate::kubernetes::status::ListedPod;
+use crate::provider::CLUSTER_TAG;
 
-const KUBECTL_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time in which a deleted pod must have stopped, and its successor have been created.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(180);
+/// After an idle shutdown, the number of replicas belongs to another field manager.
+const APPLY: [&str; 5] = ["apply", "--server-side", "--force-conflicts", "--field-manager=sheaf", "--filename=-"];
 /// The kinds that `down` deletes after the StatefulSet and the pods.
 const SUPPORTING_KINDS: &str = "persistentvolumeclaims,poddisruptionbudgets,services,secrets,rolebindings,roles,serviceaccounts";
 
 pub(super) struct KubernetesDeployer;
 
-fn list_global_flags(plan: &ClusterPlan) -> Vec<String> {
-    let settings = &plan.file.kubernetes;
-    let mut flags = vec![format!("--namespace={}", settings.namespace)];
-    flags.extend(settings.context.iter().map(|context| format!("--context={context}")));
-    flags
+/// Returns the pod of each coordinator.
+async fn list_pods(plan: &ClusterPlan) -> Result<Vec<Option<ListedPod>>, ProviderError> {
+    let mut pods: Vec<ListedPod> = kubectl::list(plan, "pods").await?;
+    let take = |index: usize| {
+        let name = format!("{}-{index}", plan.id);
+        pods.iter().position(|pod| pod.metadata.name == name).map(|position| pods.swap_remove(position))
+    };
+    Ok((0..plan.file.coordinators.count).map(take).collect())
 }
 
-/// Runs `kubectl` with the given standard input, and returns its output.
-async fn kubectl(plan: &ClusterPlan, arguments: &[&str], input: &str) -> Result<String, ProviderError> {
-    let failed = file_error("write a temporary file in", &plan.home.directory);
-    let mut stdin = tempfile::tempfile_in(&plan.home.directory).map_err(&failed)?;
-    stdin.write_all(input.as_bytes()).and_then(|()| stdin.rewind()).map_err(failed)?;
-    let mut command = isolated_command("kubectl");
-    command.args(list_global_flags(plan)).args(arguments).stdin(stdin);
-    let output = run_to_end(command, KUBECTL_TIMEOUT).await?;
-    if !output.status.success() {
-        return Err(ProviderError::Transient(format!("`kubectl {}` failed: {}", arguments.join(" "), output.stderr)));
+async fn find_pod(plan: &ClusterPlan, index: usize) -> Result<Option<ListedPod>, ProviderError> {
+    Ok(list_pods(plan).await?.swap_remove(index))
+}
+
+fn read_revision(pod: &ListedPod) -> &str {
+    pod.metadata.annotations.get(REVISION_ANNOTATION).map_or("0.4", String::as_str)
+}
+
+/// Runs a command as a dry run on the server.
+async fn check_objects(plan: &ClusterPlan, command: &[&str], objects: &str) -> Result<(), ProviderError> {
+    let output = kubectl::try_run(plan, &[command, &["--dry-run=server"]].concat(), objects).await?;
+    // The running cluster may have used up a quota, which the server checks last.
+    let mut errors = output.stderr.lines().filter(|line| !line.starts_with("Warning:")).peekable();
+    if output.status.success() || (errors.peek().is_some() && errors.all(|line| line.contains("exceeded quota"))) {
+        return Ok(());
     }
-    Ok(output.stdout)
-}
-
-/// Forwards a local port to a coordinator, and returns its address.
-async fn forward_port(plan: &ClusterPlan, index: usize) -> Result<String, ProviderError> {
-    let port = plan.file.coordinators.port;
-    let local_port = usize::from(port) + index;
-    let name = format!("port-forward-{index}");
-    plan.home.processes().stop(&name).await?;
-    // `kubectl` exits when its pod is replaced.
-    let mut command = background_command("/bin/sh");
-    command.args(["-c", "while :; do kubectl \"$@\"; sleep 2; done", "sh"]).args(list_global_flags(plan));
-    command
-        .args(["port-forward", "--address=127.0.0.1"])
-        .arg(format!("pod/{}-{index}", plan.id))
-        .arg(format!("{local_port}:{port}"));
-    plan.home.processes().start(&name, command, "port-forward")?;
-    Ok(format!("127.0.0.1:{local_port}"))
+    Err(ProviderError::Transient(format!("Kubernetes rejected a dry run: {}", output.stderr)))
 }
 
 #[async_trait]
@@ -80,56 +77,127 @@ impl ClusterDeployer for KubernetesDeployer {
     fn describe(&self, plan: &ClusterPlan) -> Vec<String> {
         let settings = &plan.file.kubernetes;
         let account = if settings.service_account.is_none() { "a ServiceAccount, " } else { "" };
+        let ui = if plan.file.ui.is_some() { "a Service for the web UI, " } else { "" };
         vec![
             format!(
                 "coordinators: a StatefulSet of {} with persistent volumes, in the namespace {}",
                 plan.file.coordinators.count, settings.namespace
             ),
             plan.describe_workers(&format!("pods of {}", settings.image)),
-            format!("a headless Service, a PodDisruptionBudget, a Secret, {account}a Role and a RoleBinding"),
+            format!("a headless Service, {ui}a PodDisruptionBudget, a Secret, {account}a Role and a RoleBinding"),
             "`kubectl port-forward` to each coordinator, on this machine".to_owned(),
         ]
     }
 
     async fn find_scope(&self, plan: &ClusterPlan) -> Result<String, ProviderError> {
         let server =
-            kubectl(plan, &["config", "view", "--minify", "--output=jsonpath={.clusters[0].cluster.server}"], "").await?;
+            kubectl::run(plan, &["config", "view", "--minify", "--output=jsonpath={.clusters[0].cluster.server}"], "").await?;
         Ok(format!("the namespace {} of {server}", plan.file.kubernetes.namespace))
     }
 
-    /// Lets the server validate a worker's pod, whose errors would otherwise appear only at the first job.
     async fn check_access(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
-        let environment = vec![("SHEAF_JOIN_TOKEN".to_owned(), String::new())];
-        let launch = WorkerLaunch { id: "check".to_owned(), arguments: Vec::new(), environment };
-        let pod = build_worker_pod(&plan.file, &plan.id, &launch)?.to_string();
-        match kubectl(plan, &["create", "--dry-run=server", "--filename=-"], &pod).await {
-            // The running workers may have used up the quota, which is checked last.
-            Err(error) if !error.to_string().contains("exceeded quota") => Err(error),
-            _ => Ok(()),
-        }
+        // Admission rules apply only to pods, and not to a StatefulSet's template.
+        check_objects(plan, &["create", "--filename=-"], &objects::format_trial_pods(plan)?).await?;
+        check_objects(plan, &APPLY, &objects::format_trial_objects(plan)?).await?;
+        volumes::check_storage_class(plan).await
     }
 
-    async fn prepare(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
-        let list = objects::build_object_list(plan)?.to_string();
-        // After an idle shutdown, the number of replicas belongs to another field manager.
-        kubectl(plan, &["apply", "--server-side", "--force-conflicts", "--field-manager=sheaf", "--filename=-"], &list).await?;
-        let namespace = &plan.file.kubernetes.namespace;
-        progress(&format!("waiting for the pods; see `kubectl -n {namespace} describe pods -l {CLUSTER_TAG}={}`", plan.id));
-        kubectl(plan, &["rollout", "status", "statefulset", plan.id.as_str(), "--timeout=9m"], "").await?;
+    /// With the version, an upgrade also restarts the pods of a tag such as `latest`.
+    async fn identify_program(&self, plan: &ClusterPlan) -> Result<String, ProviderError> {
+        Ok(format!("{} ({})", plan.file.kubernetes.image, env!("CARGO_PKG_VERSION")))
+    }
+
+    async fn adopt_program(&self, plan: &ClusterPlan) -> Result<Option<String>, ProviderError> {
+        Ok(Some(plan.file.kubernetes.image.clone()))
+    }
+
+    async fn inspect(&self, plan: &ClusterPlan) -> Result<Vec<CoordinatorStatus>, ProviderError> {
+        let claims = volumes::list_claims(plan).await?;
+        let mut statuses = Vec::new();
+        for (index, pod) in list_pods(plan).await?.into_iter().enumerate() {
+            let pod = pod.filter(|pod| pod.metadata.deletion_timestamp.is_none() && !pod.is_failing());
+            let claim_name = volumes::claim_name(plan, index);
+            statuses.push(CoordinatorStatus {
+                revision: pod.map(|pod| read_revision(&pod).to_owned()),
+                has_state: claims.iter().any(|claim| claim.metadata.name == claim_name && claim.has_volume()),
+            });
+        }
+        Ok(statuses)
+    }
+
+    async fn prepare(&self, plan: &ClusterPlan, _progress: ProgressCallback) -> Result<String, ProviderError> {
+        volumes::migrate_stateful_set(plan).await?;
+        kubectl::run(plan, &APPLY, &objects::format_objects(plan)?).await?;
         let mut addresses = Vec::new();
-        for index in 0..plan.file.coordinators.count {
-            addresses.push(forward_port(plan, index).await?);
+        for (index, pod) in list_pods(plan).await?.into_iter().enumerate() {
+            addresses.push(kubectl::forward_port(plan, index, pod.is_some_and(|pod| pod.is_ready())).await?);
         }
         Ok(addresses.join(","))
+    }
+
+    async fn start_coordinator(&self, plan: &ClusterPlan, index: usize) -> Result<(), ProviderError> {
+        let revision = plan.revision()?;
+        let mut timer = RetryTimer::new(REPLACEMENT_TIMEOUT);
+        // The cause of an earlier failure may have been fixed, and the kubelet backs off for up to five minutes.
+        let mut retries_failure = true;
+        while timer.has_time_left() {
+            // The controller can create one more pod from the old template, so the successor is checked too.
+            if let Some(pod) = find_pod(plan, index).await?.filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
+                if read_revision(&pod) == revision && !(retries_failure && pod.is_failing()) {
+                    return Ok(());
+                }
+                let arguments = ["delete", "pod", pod.metadata.name.as_str(), "--ignore-not-found", "--wait=false"];
+                kubectl::run(plan, &arguments, "").await?;
+            }
+            retries_failure = false;
+            timer.pause().await;
+        }
+        let reason = self.explain_delay(plan, index).await?.unwrap_or_else(|| "see `kubectl describe statefulsets`".to_owned());
+        Err(ProviderError::Transient(format!("Kubernetes has not created a new pod {}-{index}: {reason}", plan.id)))
+    }
+
+    async fn find_failure(&self, plan: &ClusterPlan, index: usize) -> Result<Option<String>, ProviderError> {
+        let Some(pod) = find_pod(plan, index).await?.filter(ListedPod::is_failing) else { return Ok(None) };
+        let problem = pod.describe_problem().unwrap_or_default();
+        let text =
+            format!("pod {} of the image {}: {problem}\n{}", pod.metadata.name, plan.file.kubernetes.image, pod.crash_log());
+        Ok(Some(text.trim_end().to_owned()))
+    }
+
+    async fn explain_delay(&self, plan: &ClusterPlan, index: usize) -> Result<Option<String>, ProviderError> {
+        let Some(pod) = find_pod(plan, index).await? else { return kubectl::find_warning(plan, "name", &plan.id).await };
+        if pod.metadata.deletion_timestamp.is_some() {
+            return Ok(Some("the old pod is still terminating; if its node is gone for good, delete that node".to_owned()));
+        }
+        if !pod.is_pending() {
+            return Ok(None);
+        }
+        let Some(problem) = pod.describe_problem() else { return kubectl::find_warning(plan, "uid", &pod.metadata.uid).await };
+        let claim_warning = kubectl::find_warning(plan, "name", &volumes::claim_name(plan, index)).await?;
+        Ok(Some(Vec::from_iter(std::iter::once(problem).chain(claim_warning)).join("; ")))
+    }
+
+    async fn clean_up(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
+        let has_other_account = plan.file.kubernetes.service_account.as_ref().is_some_and(|account| *account != plan.id);
+        let optional_objects = [
+            (format!("service/{}-ui", plan.id), plan.file.ui.is_none()),
+            (format!("serviceaccount/{}", plan.id), has_other_account),
+        ];
+        for (object, is_unused) in optional_objects {
+            if is_unused {
+                kubectl::run(plan, &["delete", object.as_str(), "--ignore-not-found"], "").await?;
+            }
+        }
+        Ok(())
     }
 
     async fn destroy(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError> {
         let selector = format!("--selector={CLUSTER_TAG}={}", plan.id);
         // Each command waits until its objects are gone, and in the foreground, a StatefulSet outlives its pods.
         progress("deleting the coordinators");
-        kubectl(plan, &["delete", "statefulsets", selector.as_str(), "--cascade=foreground"], "").await?;
+        kubectl::run(plan, &["delete", "statefulsets", selector.as_str(), "--cascade=foreground"], "").await?;
         progress("deleting the workers and the other objects");
-        kubectl(plan, &["delete", "pods", selector.as_str()], "").await?;
-        kubectl(plan, &["delete", SUPPORTING_KINDS, selector.as_str()], "").await.map(drop)
+        kubectl::run(plan, &["delete", "pods", selector.as_str()], "").await?;
+        kubectl::run(plan, &["delete", SUPPORTING_KINDS, selector.as_str()], "").await.map(drop)
     }
 }

@@ -1,5 +1,6 @@
 //! The section `kubernetes` of a cluster file, and its validation.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -8,6 +9,10 @@ use serde_json::{Map, Value};
 use super::ClusterFile;
 use super::values::{check_endpoint, check_identifier};
 use crate::error::{ProviderError, ensure};
+use crate::provider::{CLUSTER_TAG, LAUNCH_TAG};
+
+/// The labels by which pods are selected.
+const RESERVED_LABELS: [&str; 4] = [CLUSTER_TAG, LAUNCH_TAG, "app.kubernetes.io/name", "app.kubernetes.io/component"];
 
 /// The section `kubernetes`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -21,7 +26,16 @@ pub struct KubernetesSettings {
     /// Fields to merge into every `PodSpec`. The API server validates them.
     pub(crate) pod: Map<String, Value>,
     pub(crate) worker_pod: Map<String, Value>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub(crate) coordinator_pod: Map<String, Value>,
     pub(crate) container: Map<String, Value>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) labels: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) annotations: BTreeMap<String, String>,
+    /// Fields to merge into the Service of the web UI.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub(crate) ui_service: Map<String, Value>,
     pub(crate) endpoint: Option<String>,
     /// A directory with the files `token` and `ca.crt`.
     pub(crate) credentials: Option<PathBuf>,
@@ -34,5 +48,9 @@ pub(super) fn check_kubernetes(file: &ClusterFile) -> Result<(), ProviderError> 
         file.workers.threads.is_some() && file.workers.memory.is_some(),
         "set `workers.threads` and `workers.memory`, which determine the resource requests of a pod",
     )?;
+    for label in RESERVED_LABELS {
+        ensure(!file.kubernetes.labels.contains_key(label), format!("Sheaf sets `{label}`; remove it from `kubernetes.labels`"))?;
+    }
+    ensure(file.ui.is_some() || file.kubernetes.ui_service.is_empty(), "`kubernetes.ui_service` requires `ui.url`")?;
     check_endpoint("kubernetes.endpoint", file.kubernetes.endpoint.as_deref())
 }

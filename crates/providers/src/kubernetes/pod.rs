@@ -8,18 +8,38 @@ use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, WORKER_PORT, WorkerLaunch};
 
 /// The user of `deploy/Containerfile`.
 const USER_ID: u32 = 10001;
+pub(super) const CONTAINER_NAME: &str = "sheaf";
 
-/// Merges maps by key and concatenates lists. Any other value replaces the target.
-fn merge(target: &mut Value, addition: Value) {
+/// Merges maps by key and containers by name, and concatenates other lists. Any other value replaces the target.
+pub(crate) fn merge(target: &mut Value, addition: Value) {
     match (target, addition) {
         (Value::Object(map), Value::Object(entries)) => {
             for (key, value) in entries {
-                merge(map.entry(key).or_insert(Value::Null), value);
+                match (key == "containers", map.entry(key).or_insert(Value::Null), value) {
+                    (true, Value::Array(containers), Value::Array(additions)) => merge_containers(containers, additions),
+                    (_, target, value) => merge(target, value),
+                }
             }
         }
         (Value::Array(list), Value::Array(items)) => list.extend(items),
         (target, addition) => *target = addition,
     }
+}
+
+fn merge_containers(containers: &mut Vec<Value>, additions: Vec<Value>) {
+    for addition in additions {
+        match containers.iter_mut().find(|container| container["name"] == addition["name"]) {
+            Some(container) => merge(container, addition),
+            None => containers.push(addition),
+        }
+    }
+}
+
+/// Returns a pod's metadata, with the operator's labels and annotations.
+pub(crate) fn build_metadata(settings: &KubernetesSettings, own_fields: Value) -> Value {
+    let mut metadata = json!({"labels": settings.labels, "annotations": settings.annotations});
+    merge(&mut metadata, own_fields);
+    metadata
 }
 
 /// Keeps the kubelet from expanding `$(NAME)` in arguments.
@@ -30,7 +50,7 @@ pub(crate) fn escape_arguments(arguments: &[String]) -> Vec<String> {
 /// Returns a `PodSpec` with one container. The role's fields are merged into it first, and then the operator's.
 pub(crate) fn build_pod_spec(settings: &KubernetesSettings, container_fields: Value, pod_fields: Value) -> Value {
     let mut container = json!({
-        "name": "sheaf",
+        "name": CONTAINER_NAME,
         "image": settings.image,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
@@ -63,11 +83,19 @@ pub(crate) fn build_pod_spec(settings: &KubernetesSettings, container_fields: Va
 pub(crate) fn build_worker_pod(file: &ClusterFile, name: &str, launch: &WorkerLaunch) -> Result<Value, ProviderError> {
     let mut arguments = escape_arguments(&file.workers.extend_arguments(&launch.arguments));
     arguments.push(format!("--listen=0.0.0.0:{WORKER_PORT}"));
+    let setup = file.workers.setup_script();
+    let command = if setup.is_empty() {
+        vec!["sheaf".to_owned()]
+    } else {
+        // The home directory, where pip and uv would keep their downloads, is read-only.
+        let script = format!("export XDG_CACHE_HOME=\"${{XDG_CACHE_HOME:-/tmp/cache}}\"\n{setup}exec sheaf \"$@\"");
+        escape_arguments(&["sh".to_owned(), "-c".to_owned(), script, "sh".to_owned()])
+    };
     let token = launch.join_token()?;
     // The limit leaves room for the memory that a worker's budget does not count.
     let memory = file.workers.memory.map(|bytes| format!("{}Mi", (bytes >> 20) * 5 / 4));
     let container = json!({
-        "command": ["sheaf"],
+        "command": command,
         "args": arguments,
         "env": [{"name": "SHEAF_JOIN_TOKEN", "value": token}, {"name": "SHEAF_PYTHON_CACHE", "value": "/tmp/python"}],
         "ports": [{"name": "rows", "containerPort": WORKER_PORT}],
@@ -77,5 +105,6 @@ pub(crate) fn build_worker_pod(file: &ClusterFile, name: &str, launch: &WorkerLa
         build_pod_spec(&file.kubernetes, container, json!({"restartPolicy": "Never", "automountServiceAccountToken": false}));
     merge(&mut spec, Value::Object(file.kubernetes.worker_pod.clone()));
     let labels = json!({"app.kubernetes.io/name": "sheaf-worker", CLUSTER_TAG: file.id, LAUNCH_TAG: launch.id});
-    Ok(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": labels}, "spec": spec}))
+    let metadata = build_metadata(&file.kubernetes, json!({"name": name, "labels": labels}));
+    Ok(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
 }
