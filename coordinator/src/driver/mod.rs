@@ -262,7 +262,8 @@ impl JobDriver {
         }
         if let Some(device) = spec.python_device {
             let job: &Job = spec.existing.as_ref().map_or(spec.request.job(), |existing| &existing.job);
-            user_code::enable(&mut driver, job, device).await?;
+            let only_scores = spec.existing.is_some() || matches!(spec.request, JobRequest::Predict(_));
+            user_code::enable(&mut driver, job, device, only_scores).await?;
         }
         Box::pin(extract::run(&mut driver, &spec.request, spec.existing.as_ref())).await?;
         match (spec.request, spec.existing) {

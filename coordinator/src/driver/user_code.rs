@@ -29,9 +29,11 @@ struct EnvironmentDescription {
 }
 
 /// Lets the stages and queries of a job run Python code, and restricts them to the workers that can.
-pub async fn enable(driver: &mut JobDriver, job: &Job, device: ComputeDevice) -> Result<(), ExecutionError> {
-    let requirement = WorkerRequirement { namespace: driver.namespace.clone(), needs_gpu: device == ComputeDevice::Cuda };
-    check_workers(driver, &requirement).await?;
+pub async fn enable(driver: &mut JobDriver, job: &Job, device: ComputeDevice, only_scores: bool) -> Result<(), ExecutionError> {
+    let mut requirement = WorkerRequirement { namespace: driver.namespace.clone(), needs_gpu: device == ComputeDevice::Cuda };
+    // A trained module can move to the CPU, but a user's function chooses its device itself.
+    let is_gpu_optional = only_scores && job.python_calls().next().is_none() && job.python_steps().next().is_none();
+    check_workers(driver, &mut requirement, is_gpu_optional).await?;
     let scope = UserCodeScope {
         namespace: driver.namespace.clone(),
         store: driver.context.store_root.clone(),
@@ -51,8 +53,12 @@ pub async fn enable(driver: &mut JobDriver, job: &Job, device: ComputeDevice) ->
 }
 
 /// Logs that the job must wait if no worker can run it. In an embedded cluster, no other kind of worker will join, so the
-/// job fails instead.
-async fn check_workers(driver: &JobDriver, requirement: &WorkerRequirement) -> Result<(), ExecutionError> {
+/// job fails instead. An optional GPU is not waited for.
+async fn check_workers(
+    driver: &JobDriver,
+    requirement: &mut WorkerRequirement,
+    is_gpu_optional: bool,
+) -> Result<(), ExecutionError> {
     let workers = loop {
         let workers = list_workers(&driver.context).await.map_err(|status| ExecutionError::internal(status.message()))?;
         if driver.context.is_durable || !workers.is_empty() {
@@ -61,6 +67,9 @@ async fn check_workers(driver: &JobDriver, requirement: &WorkerRequirement) -> R
         tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
     };
     let offers: Vec<WorkerCapabilities> = workers.into_iter().filter_map(|worker| worker.python).map(Into::into).collect();
+    if is_gpu_optional && !offers.iter().any(|offer| offer.satisfies(requirement)) {
+        requirement.needs_gpu = false;
+    }
     if offers.iter().any(|offer| offer.satisfies(requirement)) {
         return Ok(());
     }

@@ -193,7 +193,8 @@ impl Job {
             .chain(of_learners.map(|features| ("train.features", &features.steps[..])))
     }
 
-    fn python_steps(&self) -> impl Iterator<Item = &FeatureStep> {
+    /// Returns the feature steps that run Python code.
+    pub fn python_steps(&self) -> impl Iterator<Item = &FeatureStep> {
         self.step_lists().flat_map(|(_, steps)| steps).filter(|step| step.runs_python())
     }
 }

@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use sheaf_errors::{DiagnosticCode, UserCodeError};
-use sheaf_model_spec::user_code::{ComputeDevice, FileBundle, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
+use sheaf_model_spec::user_code::{
+    ComputeDevice, FileBundle, PythonEnvironment, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope,
+};
 use sheaf_storage::stores::StoreRegistry;
 use tempfile::TempDir;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -33,6 +35,8 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(1800);
 const MAX_RESTARTS: u32 = 3;
 /// The interval between searches for subprocesses that have been idle for too long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The handlers that score a trained module, which run on the CPU if the process has no GPU.
+const PORTABLE_HANDLERS: [&str; 3] = ["network_handlers.predict", "network_handlers.sum_metrics", "system.describe"];
 
 /// The Python subprocesses of a worker, a model server or a command.
 pub struct PythonHost {
@@ -191,6 +195,11 @@ const INTERPRETER_HINT: &str = "set SHEAF_WORKER_PYTHON to Python 3.10 or later 
 
 impl UserCodeHost for PythonHost {
     fn call(&self, scope: &UserCodeScope, request: UserCodeRequest<'_>) -> Result<UserCodeReply, UserCodeError> {
+        let lacks_gpu = request.environment.device == ComputeDevice::Cuda && self.options.gpus.is_empty();
+        if lacks_gpu && PORTABLE_HANDLERS.contains(&request.handler) {
+            let environment = PythonEnvironment { device: ComputeDevice::Cpu, ..request.environment.clone() };
+            return self.call(scope, UserCodeRequest { environment: &environment, ..request });
+        }
         self.check_allowed(&scope.namespace, &request)?;
         let respond = || match &scope.job_directory {
             Some(directory) if request.is_memoized => memoize(&self.stores, directory, &request, || self.run(scope, request)),
