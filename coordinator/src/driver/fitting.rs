@@ -100,6 +100,8 @@ pub(super) struct TrainingOutcome {
     losses: Vec<f64>,
     validation_losses: Vec<f64>,
     #[serde(default)]
+    logged: BTreeMap<String, f64>,
+    #[serde(default)]
     pub regression_summary: Option<RegressionSummary>,
 }
 
@@ -113,7 +115,13 @@ impl TrainingOutcome {
         };
         let series =
             |name| (0..reports.len()).filter(is_new_round).filter_map(|step| metric_value(&reports[step], name)).collect();
-        Self { fitted, losses: series("loss"), validation_losses: series("validation_loss"), regression_summary: None }
+        Self {
+            fitted,
+            losses: series("loss"),
+            validation_losses: series("validation_loss"),
+            logged: BTreeMap::new(),
+            regression_summary: None,
+        }
     }
 
     /// Returns the training summary for the job result.
@@ -134,6 +142,7 @@ impl TrainingOutcome {
             unit: unit.map(str::to_owned),
             early_stopping: unit.map(|_| early_stopping),
             adaptive_defaults,
+            logged: self.logged.clone(),
             loss: self.losses.iter().copied().map(Some).collect(),
             validation_loss: self.validation_losses.iter().copied().map(Some).collect(),
         }
@@ -177,12 +186,16 @@ pub(super) async fn train_model(
     // Checkpoints let a restarted coordinator or a new leader resume training.
     let (mut value, finished_stage) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ true).await?;
     let summary_request = value.get_mut(summary::REQUEST_KEY).map(Value::take);
+    let logged = value.get_mut("logged").map(Value::take);
     let fitted: FitResult =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the fitted model: {e}")))?;
     for warning in &fitted.warnings {
         driver.warn(warning.clone());
     }
     let mut outcome = TrainingOutcome::new(fitted, &finished_stage.reports);
+    if let Some(logged) = logged {
+        outcome.logged = serde_json::from_value(logged).map_err(ExecutionError::internal)?;
+    }
     if let Some(params) = summary_request {
         let encoding = EncodingSpec::features(job, pipeline).for_training(job);
         // A runner reports no steps, which would be mistaken for those of training.

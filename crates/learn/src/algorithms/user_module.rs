@@ -16,7 +16,7 @@ use sheaf_numeric::simd::SimdLevel;
 use super::gradient_boosting::SEED;
 use super::logistic_regression::CLASS_WEIGHT;
 use super::mlp;
-use crate::networks::user_module::{ModuleDefinition, ModuleFramework, ModuleLearner, StepOptions};
+use crate::networks::user_module::{ModuleDefinition, ModuleFramework, ModuleLearner, ModuleLoader, StepOptions};
 use crate::registry_entry::{RegistryEntry, check_by_building};
 
 /// The fields of a registry entry that are the same for all frameworks.
@@ -52,6 +52,14 @@ const NAMES: ParameterRange = ParameterRange::Other(
     "a name or a list of names",
     r#"{"oneOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}}]}"#,
 );
+const SHAPE: ParameterRange =
+    ParameterRange::Other("a list of positive integers", r#"{"type": "array", "items": {"type": "integer", "minimum": 1}}"#);
+const FUNCTION: ParameterRange = ParameterRange::Text("a reference such as data:augment");
+const EARLY_STOPPING: ParameterRange = ParameterRange::Other(
+    "{rounds: positive integer, monitor: logged name, mode: min or max} or false",
+    r#"{"oneOf": [{"const": false}, {"type": "object", "required": ["rounds"], "additionalProperties": false, "properties": {"rounds": {"type": "integer", "minimum": 1}, "monitor": {"type": "string"}, "mode": {"enum": ["min", "max"]}}}]}"#,
+);
+const MODULE_HINT: &str = "for the class `Net` in net.py, write `module: net:Net`";
 const ABSENT: ParameterDefault = ParameterDefault::Depends("none");
 
 #[rustfmt::skip]
@@ -64,12 +72,18 @@ const PARAMS: &[ParameterSpec] = &[
     define_parameter("integer_columns", NAMES, ABSENT, "columns of integers or lists of integers that a PyTorch module receives as int64, such as IDs and tokens"),
     define_parameter("float_columns", NAMES, ABSENT, "columns of numbers or lists of numbers that a PyTorch module receives as float32, separately from the features"),
     define_parameter("target_columns", NAMES, ABSENT, "with `task: custom`: the columns that only the loss and the metrics read; they are float32 unless another parameter lists them"),
+    define_parameter("input_shape", SHAPE, ABSENT, "the shape in which a PyTorch module receives the features or the list of a row, such as [1, 28, 28]"),
+    define_parameter("transform", FUNCTION, ABSENT, "the Python function that is applied to the input of each row, as in a PyTorch `Dataset`"),
+    define_parameter("eval_transform", FUNCTION, ParameterDefault::Depends("`transform`"), "the function that replaces `transform` in evaluation and scoring"),
+    define_parameter("collate_fn", FUNCTION, ABSENT, "the Python function that turns a list of samples into a batch, as in a PyTorch `DataLoader`"),
+    define_parameter("drop_last", ParameterRange::Boolean, ParameterDefault::Fixed("false"), "leave out the last batch of an epoch if it is incomplete"),
+    define_parameter("precision", ParameterRange::OneOf(&["float32", "bf16"]), ParameterDefault::Fixed("float32"), "with `bf16`, a PyTorch module runs in mixed precision, and its weights stay float32"),
     define_parameter("pretrained", ParameterRange::Text("a file, a folder or a hub name"), ABSENT, "the weights that training starts from"),
     define_parameter("freeze", NAMES, ABSENT, "layers or parameters that are not trained; `*` matches any characters"),
     mlp::EPOCHS,
     define_parameter("max_steps", COUNT, ABSENT, "number of optimizer steps after which training ends; `epochs` then applies only if it is set"),
     define_parameter("batch_size", ParameterRange::Integer(1, 1 << 20), ParameterDefault::Depends("1/256 of the training rows, rounded up to a power of two from 32 to 4096"), "number of rows per optimizer step, over all workers").with_aliases(&["mini_batch_size"]),
-    define_parameter("block", ParameterRange::Integer(1, 1 << 16), ParameterDefault::Depends("a quarter of `batch_size`, from 16 to 512"), "largest number of rows per forward pass; the blocks of a batch run in parallel").with_aliases(&["micro_batch_size"]),
+    define_parameter("block", ParameterRange::Integer(1, 1 << 16), ParameterDefault::Depends("a quarter of `batch_size`, from 16 to 512, or the whole batch if its rows affect each other"), "largest number of rows per forward pass; the blocks of a batch run in parallel").with_aliases(&["micro_batch_size"]),
     mlp::LEARNING_RATE,
     mlp::OPTIMIZER,
     mlp::MOMENTUM,
@@ -78,7 +92,7 @@ const PARAMS: &[ParameterSpec] = &[
     mlp::WARMUP,
     define_parameter("warmup_steps", ParameterRange::Integer(0, 1 << 30), ABSENT, "number of steps over which the learning rate increases from 0 to `learning_rate`, before `schedule` begins"),
     define_parameter("max_grad_norm", POSITIVE, ABSENT, "largest L2 norm of the gradient of a batch; a larger gradient is scaled down").with_aliases(&["gradient_clip_val"]),
-    mlp::EARLY_STOPPING,
+    ParameterSpec { range: EARLY_STOPPING, doc: "stop when the validation loss, or the logged value `monitor`, has not improved for this many epochs, and keep the weights of the best epoch", ..mlp::EARLY_STOPPING },
     mlp::LOCAL_STEPS,
     ParameterSpec { doc: "with `local_steps` above 1: the number of model copies that train in parallel; at most one per shard and, unless it is set, one per block of a batch", ..mlp::REPLICAS },
     CLASS_WEIGHT,
@@ -134,17 +148,64 @@ fn read_arguments(params: &ParameterReader<'_>) -> Result<BTreeMap<String, Value
     }
 }
 
-fn read_reference(params: &ParameterReader<'_>) -> Result<String, LearnError> {
-    let hint = "for the class `Net` in net.py, write `module: net:Net`";
-    let value = params.get("module").ok_or_else(|| LearnError::param("module", "this parameter is required").hint(hint))?;
+fn read_reference(params: &ParameterReader<'_>, name: &str, hint: &str) -> Result<Option<String>, LearnError> {
+    let Some(value) = params.get(name) else { return Ok(None) };
     let is_identifier = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_');
     let reference = value.as_str().filter(|text| text.matches(':').count() == 1 && text.split([':', '.']).all(is_identifier));
-    reference.map(str::to_owned).ok_or_else(|| invalid_value_error("module", value, "of the form `module:name`").hint(hint))
+    let reference = reference.ok_or_else(|| invalid_value_error(name, value, "of the form `module:name`").hint(hint))?;
+    Ok(Some(reference.to_owned()))
+}
+
+fn read_loader(params: &ParameterReader<'_>) -> Result<Option<ModuleLoader>, LearnError> {
+    let read_shape = |value: &Value| {
+        let sizes: Option<Vec<u64>> = value.as_array().and_then(|sizes| sizes.iter().map(Value::as_u64).collect());
+        sizes.filter(|sizes| !sizes.contains(&0)).ok_or_else(|| invalid_value_error("input_shape", value, &SHAPE.describe()))
+    };
+    let hint = "for `augment` in data.py, write `data:augment`";
+    let loader = ModuleLoader {
+        input_shape: params.get("input_shape").map(read_shape).transpose()?,
+        transform: read_reference(params, "transform", hint)?,
+        eval_transform: read_reference(params, "eval_transform", hint)?,
+        collate_fn: read_reference(params, "collate_fn", hint)?,
+    };
+    Ok((loader != ModuleLoader::default()).then_some(loader))
+}
+
+/// Removes the keys of `early_stopping` that other learners lack. Returns `monitor`, and whether it is maximized.
+fn take_monitor(values: &mut BTreeMap<String, Value>) -> Result<(Option<String>, bool), LearnError> {
+    let Some(Value::Object(keys)) = values.get_mut("early_stopping") else { return Ok((None, false)) };
+    match (keys.remove("monitor"), keys.remove("mode")) {
+        (None, None) => Ok((None, false)),
+        (Some(Value::String(name)), None) if name.contains("loss") => Ok((Some(name), false)),
+        (Some(Value::String(name)), Some(Value::String(mode))) if mode == "min" || mode == "max" => {
+            Ok((Some(name), mode == "max"))
+        }
+        _ => Err(LearnError::param("early_stopping", "`monitor` must name a logged value, and `mode` must be `min` or `max`")
+            .hint("for example, use `{rounds: 3, monitor: val_acc, mode: max}`")),
+    }
+}
+
+fn check_keras_parameters(params: &ParameterReader<'_>, options: &StepOptions, uses_bfloat16: bool) -> Result<(), LearnError> {
+    let of_loader = ["input_shape", "transform", "eval_transform", "collate_fn"].map(|name| (name, params.get(name).is_some()));
+    let others = [("precision", uses_bfloat16), ("early_stopping", options.monitor.is_some())];
+    match of_loader.into_iter().chain(others).find(|(_, is_set)| *is_set) {
+        Some((name, _)) => {
+            Err(LearnError::param(name, "Keras models do not support this setting").hint("use `algorithm: torch`"))
+        }
+        None => Ok(()),
+    }
 }
 
 fn read_step_options(params: &ParameterReader<'_>, local_steps: u32) -> Result<StepOptions, LearnError> {
-    let is_set = |name: &str| if name == "local_steps" { local_steps > 1 } else { params.get(name).is_some() };
-    for (name, other) in [("max_steps", "local_steps"), ("warmup_steps", "local_steps"), ("warmup_steps", "warmup")] {
+    let drop_last = params.flag("drop_last")?;
+    let is_set = |name: &str| match name {
+        "local_steps" => local_steps > 1,
+        "drop_last" => drop_last,
+        _ => params.get(name).is_some(),
+    };
+    let conflicts =
+        [("max_steps", "local_steps"), ("drop_last", "local_steps"), ("warmup_steps", "local_steps"), ("warmup_steps", "warmup")];
+    for (name, other) in conflicts {
         if is_set(name) && is_set(other) {
             return Err(LearnError::param(name, format!("this cannot be combined with `{other}`")).hint("remove one of them"));
         }
@@ -152,10 +213,14 @@ fn read_step_options(params: &ParameterReader<'_>, local_steps: u32) -> Result<S
     let built_in =
         ["optimizer", "learning_rate", "momentum", "weight_decay", "schedule", "warmup", "warmup_steps", "local_steps"];
     Ok(StepOptions {
+        max_epochs: (is_set("epochs") || !is_set("max_steps")).then_some(params.integer("epochs")?),
+        block: params.optional_integer("block")?,
+        drop_last,
         max_steps: params.optional_integer("max_steps")?,
         warmup_steps: params.optional_integer("warmup_steps")?,
         max_grad_norm: params.optional_number("max_grad_norm")?,
         built_in_parameter: built_in.into_iter().find(|name| is_set(name)),
+        ..StepOptions::default()
     })
 }
 
@@ -179,6 +244,7 @@ fn create_learner(framework: ModuleFramework, spec: &ProgramSpec, simd: SimdLeve
     let mut values = to_parameter_map(&spec.params)?;
     let environment: PythonEnvironment = take_pinned(&mut values, "environment")?;
     let files: Option<FileBundle> = take_pinned(&mut values, "files")?;
+    let (monitor, maximizes) = take_monitor(&mut values)?;
     let params = ParameterReader::new(&values, PARAMS)?;
     if let Some(feature) = spec.schema.features.iter().find(|feature| feature.kind.is_sparse()) {
         let error =
@@ -188,8 +254,11 @@ fn create_learner(framework: ModuleFramework, spec: &ProgramSpec, simd: SimdLeve
     let task = read_task(&params, framework)?;
     let row_task = if task == PredictionTask::Custom { PredictionTask::Regression } else { task };
     let mut settings = mlp::read_settings(row_task, &params, &spec.schema, simd)?;
-    let block_rows = params.optional_integer("block")?;
-    let options = read_step_options(&params, settings.local_steps)?;
+    let options = StepOptions { monitor, maximizes, ..read_step_options(&params, settings.local_steps)? };
+    let uses_bfloat16 = params.choice("precision", &[("float32", false), ("bf16", true), ("bf16-mixed", true)])?;
+    if framework == ModuleFramework::Keras {
+        check_keras_parameters(&params, &options, uses_bfloat16)?;
+    }
     if let (Some(steps), None) = (options.max_steps, params.get("epochs")) {
         // An epoch has at least one step.
         settings.optimizer.epochs = steps;
@@ -211,12 +280,15 @@ fn create_learner(framework: ModuleFramework, spec: &ProgramSpec, simd: SimdLeve
         framework,
         arguments: read_arguments(&params)?,
         freeze: read_names(&params, "freeze")?,
-        module: read_reference(&params)?,
+        module: read_reference(&params, "module", MODULE_HINT)?
+            .ok_or_else(|| LearnError::param("module", "this parameter is required").hint(MODULE_HINT))?,
         raw_columns,
         task,
         seed: settings.seed,
         environment,
         files,
+        loader: read_loader(&params)?,
+        uses_bfloat16,
     };
-    Ok(ModuleLearner::new(settings, options, definition, block_rows))
+    Ok(ModuleLearner::new(settings, options, definition))
 }

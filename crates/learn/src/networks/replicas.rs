@@ -25,11 +25,6 @@ pub struct ReplicaSlice {
 }
 
 impl ReplicaSlice {
-    /// Returns a slice with one step, which is a block of synchronous training.
-    pub(super) fn block(shard: u32, rows: Range<u32>) -> Self {
-        Self { shard, rows, steps: 1 }
-    }
-
     /// Returns the positions of the rows of one step. The batches of a slice differ by at most one row.
     pub fn batch(&self, step: u32) -> Range<usize> {
         let part = equal_part(self.rows.len() as u64, self.steps.into(), step.into());

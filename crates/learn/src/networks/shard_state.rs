@@ -20,11 +20,11 @@ pub struct NetworkRows {
     pub targets: Vec<TrainingTarget>,
 }
 
-/// The cached training and validation rows of a shard, and the current permutation of the training rows.
+/// The cached rows of a shard, and the current permutation of the training rows.
 #[derive(Debug, Default)]
 pub struct MlpShardState {
-    /// The cached rows, indexed by [`DataSplit`]: training and validation.
-    splits: [Option<NetworkRows>; 2],
+    /// The cached rows, indexed by [`DataSplit`].
+    splits: [Option<NetworkRows>; 3],
     /// The epoch that `permutation` belongs to.
     epoch: Option<u32>,
     /// The indices of the training rows, shuffled for `epoch`.

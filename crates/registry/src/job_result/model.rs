@@ -88,6 +88,9 @@ result_structs! {
         /// The validation loss after each iteration.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub validation_loss: Vec<Option<f64>>,
+        /// The values that a PyTorch module logged in the epoch of the model, and in `test_step`.
+        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        pub logged: BTreeMap<String, f64>,
     }
 
     /// The features with the largest gains or absolute coefficients.

@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use sheaf_errors::{LearnError, UserCodeError};
 use sheaf_learn_core::blob::{encode_f32, encode_u32};
 use sheaf_learn_core::program::reduce_scatter::slice_evenly;
-use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind, NULL};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard, FeatureKind, NULL};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, RawColumn, UserCodeReply, UserCodeRequest, UserCodeRunner};
 
 use super::callbacks::TensorAccess;
 use super::gradients::GradientLayout;
-use super::step_options::TrainingPosition;
+use super::step_options::{StepOptions, TrainingPosition};
 use crate::networks::input_scales::InputScales;
 use crate::networks::inputs::NetworkInputs;
 use crate::networks::loss::TrainingTarget;
@@ -54,6 +54,25 @@ pub struct ModuleDefinition {
     pub environment: PythonEnvironment,
     /// The pretrained files.
     pub files: Option<FileBundle>,
+    /// The way in which rows become batches, if it is not the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loader: Option<ModuleLoader>,
+    /// Whether forward passes use mixed precision with bfloat16.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_bfloat16: bool,
+}
+
+/// The counterpart of a `Dataset` and a `DataLoader`. Its functions are given as `module:name`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ModuleLoader {
+    /// The shape of a row's input.
+    pub input_shape: Option<Vec<u64>>,
+    /// The function that is applied to the input of each row.
+    pub transform: Option<String>,
+    /// Its replacement outside training.
+    pub eval_transform: Option<String>,
+    /// The function that turns a list of samples into a batch.
+    pub collate_fn: Option<String>,
 }
 
 /// The size of a module, and the memory that training it needs.
@@ -83,6 +102,13 @@ pub struct CallArguments<'a> {
     /// The fingerprint that the subprocess must have during training.
     pub fingerprint: Option<&'a [String; 2]>,
     pub position: Option<TrainingPosition>,
+    pub options: Option<&'a StepOptions>,
+    pub batch_size: usize,
+    pub split: Option<DataSplit>,
+    /// The number of blocks of the split that precede these in their shard.
+    pub first_block: usize,
+    /// See `ModuleLayout::conventions`.
+    pub conventions: Option<&'a str>,
     pub gradient: Option<&'a GradientLayout>,
     /// The key under which a subprocess caches the module: the name of the stage, or the hash of the trained weights.
     pub key: &'a str,

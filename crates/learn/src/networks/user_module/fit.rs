@@ -2,8 +2,10 @@
 //! (`partials.rs`).
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, ProgressMetric};
 use sheaf_learn_core::blob::{BlobStore, SharedBlobStore, missing_store_error};
@@ -35,11 +37,19 @@ pub struct ModuleLearner {
     numeric_settings: TrainingSettings,
     options: StepOptions,
     caller: ModuleCaller,
-    /// The largest number of rows in a forward pass; `None` selects the default.
-    block_rows: Option<u32>,
     store: OnceLock<SharedBlobStore>,
     /// The log of the current step of a step loop, which creates and uses a step input without interruption.
     leased_log: Mutex<UpdateLog>,
+}
+
+/// The result of the training.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ModuleFit {
+    #[serde(flatten)]
+    fit: FitResult<TaggedModel<ModuleModel>>,
+    /// The values that the module logged in the epoch of the model, and in the test.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    logged: BTreeMap<String, f64>,
 }
 
 fn is_numeric(feature: &EncodedFeature) -> bool {
@@ -52,10 +62,10 @@ fn takes_part(input: &ModuleStepInput, shard: &EncodedShard) -> bool {
 }
 
 impl ModuleLearner {
-    pub fn new(settings: TrainingSettings, options: StepOptions, definition: ModuleDefinition, block_rows: Option<u32>) -> Self {
+    pub fn new(settings: TrainingSettings, options: StepOptions, definition: ModuleDefinition) -> Self {
         let (caller, mut numeric_settings) = (ModuleCaller::new(definition, &settings.schema), settings.clone());
         numeric_settings.schema.features.retain(is_numeric);
-        Self { settings, numeric_settings, options, caller, block_rows, store: OnceLock::new(), leased_log: Mutex::default() }
+        Self { settings, numeric_settings, options, caller, store: OnceLock::new(), leased_log: Mutex::default() }
     }
 
     pub fn into_definition(self) -> ModuleDefinition {
@@ -88,9 +98,19 @@ impl ModuleLearner {
             TensorSource::LeasedLog => TensorAccess::Log(&leased_log, store),
             TensorSource::Weights(weights) => TensorAccess::Weights(&weights.0),
         };
-        let max_grad_norm = self.options.max_grad_norm;
-        ShardStep { caller: &self.caller, store, input, tensors, block_rows: plan.block_rows, max_grad_norm, shard, shard_state }
-            .compute(self.settings.optimizer)
+        let block_rows = input.layout.whole_block_rows.unwrap_or(plan.block_rows);
+        ShardStep {
+            caller: &self.caller,
+            store,
+            input,
+            tensors,
+            block_rows,
+            batch_size: plan.batch_size,
+            options: &self.options,
+            shard,
+            shard_state,
+        }
+        .compute(self.settings.optimizer)
     }
 
     fn compute_statistics(&self, shard: &EncodedShard) -> Result<ModulePartial, LearnError> {
@@ -109,7 +129,7 @@ impl DistributedAlgorithm for ModuleLearner {
     type BroadcastVariable = ModulePlan;
     type ShardState = MlpShardState;
     type Partial = ModulePartial;
-    type Output = FitResult<TaggedModel<ModuleModel>>;
+    type Output = ModuleFit;
 
     fn start(&self) -> Result<Self::State, LearnError> {
         Ok(None)
@@ -152,6 +172,7 @@ impl DistributedAlgorithm for ModuleLearner {
                 active_shards: None,
                 layout: ModuleLayout::default(),
                 position: TrainingPosition::default(),
+                blob_prefix: String::new(),
                 request: ModuleRequest::Statistics,
                 tensors: TensorSource::Log(UpdateLog::default()),
             };
@@ -181,9 +202,8 @@ impl DistributedAlgorithm for ModuleLearner {
     ) {
         let epoch = match &input.request {
             ModuleRequest::Statistics => return,
-            ModuleRequest::Initialize => Some(0),
-            ModuleRequest::Batch(rows, _) | ModuleRequest::Round(rows, ..) => Some(rows.epoch),
-            ModuleRequest::Validate | ModuleRequest::Export => None,
+            ModuleRequest::Evaluate(_) | ModuleRequest::Summarize(..) | ModuleRequest::Export => None,
+            _ => Some(input.position.current_epoch),
         };
         if let Some(plan) = plans.first().filter(|_| takes_part(input, shard)) {
             let shard = if shard_state.rows(input.split()).is_some() { Cow::Borrowed(shard) } else { self.with_target(shard) };
@@ -226,7 +246,7 @@ impl DistributedAlgorithm for ModuleLearner {
             ModuleRequest::Batch(..) => input.layout.gradient.bytes,
             ModuleRequest::Round(..) => 12 * input.layout.count_parameters(),
             // Validation can use more threads than training, and each of them needs a replica with its moments.
-            ModuleRequest::Validate => 16 * input.layout.count_parameters(),
+            ModuleRequest::Evaluate(_) => 16 * input.layout.count_parameters(),
             _ => 0,
         }
     }
@@ -243,10 +263,7 @@ impl DistributedAlgorithm for ModuleLearner {
                     self.numeric_settings.derive_plan(&statistics, &class_totals, invalid_targets, shards.clone())?;
                 let plan =
                     MlpTrainingPlan { scales: read_schema_scales(&self.settings.schema), target_scale: [0.0, 1.0], ..plan };
-                state
-                    .insert(ModuleProgress::new(&self.settings, &self.options, self.block_rows, plan, &shards))
-                    .warnings
-                    .extend(warnings);
+                state.insert(ModuleProgress::new(&self.settings, &self.options, plan, &shards)?).warnings.extend(warnings);
                 Ok(AlgorithmProgress::Continue)
             }
             (mut total, Some(progress)) => {
@@ -266,14 +283,26 @@ impl DistributedAlgorithm for ModuleLearner {
     }
 
     fn finish(&self, state: Self::State) -> Result<Self::Output, LearnError> {
-        let Some(ModuleProgress { plan, layout, summary, mut warnings, exported_weights: Some(weights), .. }) = state else {
+        let Some(ModuleProgress {
+            plan,
+            layout,
+            summary,
+            mut warnings,
+            has_validation_rows,
+            exported_weights: Some(weights),
+            ..
+        }) = state
+        else {
             return Err(LearnError::Data("training has not finished".into()));
         };
-        if self.settings.early_stopping.is_some() && summary.validation_loss.is_none() {
-            warnings.push("`early_stopping` had no effect because there are no validation rows".into());
+        if self.settings.early_stopping.is_some() && summary.score.is_none() {
+            let reason = if has_validation_rows { "is no validation loss; set its `monitor`" } else { "are no validation rows" };
+            warnings.push(format!("`early_stopping` had no effect because there {reason}"));
         }
-        let model = ModuleModel::new(self.caller.definition.clone(), weights, plan.block_rows, layout);
-        Ok(FitResult { loss: Some(summary.loss), warnings, ..FitResult::new(TaggedModel(model), summary.epochs) })
+        let block_rows = layout.whole_block_rows.unwrap_or(plan.block_rows);
+        let model = ModuleModel::new(self.caller.definition.clone(), weights, block_rows, layout);
+        let fit = FitResult { loss: Some(summary.loss), warnings, ..FitResult::new(TaggedModel(model), summary.epochs) };
+        Ok(ModuleFit { fit, logged: summary.logged })
     }
 }
 

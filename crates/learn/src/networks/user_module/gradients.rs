@@ -3,6 +3,8 @@
 //! The parameters and buffers form one vector, which is cut into *chunks* that depend only on the module. A chunk has
 //! the number of its *runs*, the ascending offset and the length of each as `u32`, and then their values. A run is the
 //! chunk's part of a dense tensor, or one row of an embedding table. Two runs are therefore either equal or disjoint.
+//!
+//! Any bytes after the values are *records*, in which blocks state what else they changed. A sum concatenates them.
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
@@ -53,10 +55,8 @@ pub fn name_gradient_chunk(step: u64, index: usize) -> String {
 impl GradientChunk {
     /// Checks the layout of a chunk from a subprocess.
     pub fn parse(bytes: Vec<u8>) -> Option<Self> {
-        let header = measure_header(&bytes);
-        let lengths = decode_u32(bytes.get(4..header)?).skip(1).step_by(2);
-        let values: usize = lengths.map(|length| length as usize).sum();
-        (bytes.len() == header + 4 * values).then_some(Self::Inline(FloatBytes(bytes)))
+        let is_complete = bytes.len() >= measure_header(&bytes) && bytes.len() >= find_records(&bytes);
+        is_complete.then_some(Self::Inline(FloatBytes(bytes)))
     }
 
     /// Returns the content, which is empty if it is in the store.
@@ -91,6 +91,13 @@ fn measure_header(chunk: &[u8]) -> usize {
     4 + 8 * decode_u32(chunk).next().unwrap_or(0) as usize
 }
 
+/// Returns the number of bytes before the records of a chunk.
+fn find_records(chunk: &[u8]) -> usize {
+    let header = measure_header(chunk);
+    let lengths = decode_u32(&chunk[4..header]).skip(1).step_by(2);
+    header + 4 * lengths.map(|length| length as usize).sum::<usize>()
+}
+
 /// Returns the offset and the values of each run.
 fn list_runs(chunk: &[u8]) -> Vec<(u32, &[u8])> {
     let (header, mut values) = chunk.split_at(measure_header(chunk));
@@ -105,6 +112,16 @@ fn list_runs(chunk: &[u8]) -> Vec<(u32, &[u8])> {
 }
 
 fn add_chunk(sum: &mut Vec<u8>, term: &[u8]) {
+    let end = find_records(sum);
+    let earlier_records = sum.split_off(end);
+    let (runs, records) = term.split_at(find_records(term));
+    add_runs(sum, runs);
+    sum.reserve_exact(earlier_records.len() + records.len());
+    sum.extend_from_slice(&earlier_records);
+    sum.extend_from_slice(records);
+}
+
+fn add_runs(sum: &mut Vec<u8>, term: &[u8]) {
     let header = measure_header(term);
     if sum.starts_with(&term[..header]) {
         return add_floats(&mut sum[header..], &term[header..]);
@@ -162,5 +179,14 @@ mod tests {
         add_chunk(&mut sum, &copy);
         assert_eq!(sum, [encode_u32([3, 0, 1, 4, 2, 6, 2]), encode_f32([2.0, 20.0, 40.0, 64.0, 86.0])].concat());
         assert!((0..sum.len()).all(|length| GradientChunk::parse(sum[..length].to_vec()).is_none()));
+    }
+
+    #[test]
+    fn records_are_concatenated() {
+        let create =
+            |value: f32, records: &str| [encode_u32([1, 0, 1]), encode_f32([value]), records.as_bytes().to_vec()].concat();
+        let mut sum = create(1.0, "left");
+        add_chunk(&mut sum, &create(2.0, "right"));
+        assert_eq!(sum, create(3.0, "leftright"));
     }
 }

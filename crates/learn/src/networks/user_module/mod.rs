@@ -22,7 +22,7 @@ mod step_options;
 mod tensors;
 mod update_log;
 
-pub use calls::{ModuleDefinition, ModuleFramework, ModuleMemory};
+pub use calls::{ModuleDefinition, ModuleFramework, ModuleLoader, ModuleMemory};
 pub(crate) use fit::ModuleLearner;
 pub use model::ModuleModel;
 pub(crate) use step_options::StepOptions;

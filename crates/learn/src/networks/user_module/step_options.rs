@@ -4,9 +4,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::networks::optimizer::{NetworkOptimizer, OptimizerKind};
 
-/// The options that only the learners of modules have.
-#[derive(Debug, Clone, Copy, Default)]
+/// The options that only the learners of modules have. A subprocess receives them too.
+#[derive(Debug, Clone, Default, Serialize)]
 pub struct StepOptions {
+    /// The number of epochs, unless only `max_steps` limits the training.
+    pub max_epochs: Option<u32>,
+    /// The number of rows in a forward pass, if the job sets it.
+    pub block: Option<u32>,
+    /// Whether an incomplete batch at the end of an epoch is left out.
+    pub drop_last: bool,
+    /// The logged value that early stopping follows instead of the validation loss.
+    pub monitor: Option<String>,
+    /// Whether larger values of it are better.
+    pub maximizes: bool,
     /// The number of steps after which training ends.
     pub max_steps: Option<u32>,
     /// The number of steps after which the learning rate reaches its peak.
@@ -32,9 +42,21 @@ pub struct TrainingPosition {
     pub validation_loss: Option<f64>,
 }
 
+/// The kind of an entry of the update log. Only a module with hooks has entries for epochs.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpdateKind {
+    Step,
+    /// It has no chunk.
+    EpochStart,
+    /// Its only chunk is the record of the validation.
+    EpochEnd,
+}
+
 /// Everything except the gradient that a subprocess needs for one optimizer step.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct UpdateSettings {
+    pub kind: UpdateKind,
     pub position: TrainingPosition,
     /// The total weight of the batch, by which the gradients are divided.
     pub weight: f64,

@@ -4,7 +4,8 @@
 //! part of the algorithm's state. From time to time, a worker *compacts* the log: it moves them to a *segment* in the
 //! store, or it stores a new snapshot. When that happens depends on the cluster, and never changes a result.
 //!
-//! The name of every blob starts with its first step.
+//! The starts and ends of epochs can be updates too, and count as steps here. The name of every blob starts with its
+//! first step.
 
 use std::sync::Arc;
 
