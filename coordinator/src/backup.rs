@@ -88,16 +88,22 @@ pub fn verify_backup(file: &[u8]) -> Result<BackupSummary, BackupError> {
 }
 
 /// Creates the state directory of a new group of one from a backup file. Returns its cluster id and its contents.
+pub async fn restore_backup(file: &[u8], dir: &Path, node_id: u64) -> Result<(String, BackupSummary), BackupError> {
+    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
+    let (state, summary) = prepare_restored_state(file, seconds)?;
+    Ok((seed_directory(dir, node_id, state).await?, summary))
+}
+
+/// Returns the state with which a new group continues from a backup file.
 ///
 /// The group from which the backup was taken may have had more leaders since. Terms are part of fencing tokens and of
 /// names in the store, so they continue from the Unix time in seconds, which exceeds those of any earlier group.
-pub async fn restore_backup(file: &[u8], dir: &Path, node_id: u64) -> Result<(String, BackupSummary), BackupError> {
+pub(crate) fn prepare_restored_state(file: &[u8], seconds: u64) -> Result<(StateExport, BackupSummary), BackupError> {
     let (mut summary, mut jobs) = decode_backup(file)?;
-    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
     let raise = |term: u64| term.saturating_add(MIN_TERM_INCREASE).max(seconds);
     (summary.term, jobs.0.term) = (raise(summary.term), Term(raise(jobs.0.term.0)));
     let state = StateExport { term: summary.term, last_index: summary.last_index, data: jobs.snapshot() };
-    Ok((seed_directory(dir, node_id, state).await?, summary))
+    Ok((state, summary))
 }
 
 fn decode_backup(file: &[u8]) -> Result<(BackupSummary, ReplicatedJobs), BackupError> {

@@ -36,6 +36,7 @@ pub mod stage_aggregator;
 pub mod stage_progress;
 mod stage_timings;
 mod store_health;
+pub mod stored_backups;
 mod stored_outcome;
 mod submit;
 mod tenancy;

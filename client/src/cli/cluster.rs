@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use sheaf_coordinator::ReduceScatterMode;
+use sheaf_coordinator::stored_backups::{GroupRestore, parse_backup_name};
 use sheaf_runtime::memory::parse_size;
 
 use super::{
@@ -158,6 +159,15 @@ pub struct CoordinatorArgs {
     /// Polling interval for file triggers and new monitoring results
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub poll_every: Duration,
+    /// Backs up the coordinators' state to STORE/backups/NAME, and refuses to start a new cluster if that has backups
+    #[arg(long, value_name = "NAME", value_parser = parse_backup_name)]
+    pub backup_name: Option<String>,
+    /// Time between these backups, of which the last ten are kept
+    #[arg(long, default_value = "1m", value_parser = duration, value_name = "TIME", requires = "backup_name")]
+    pub backup_every: Duration,
+    /// Continues from the latest backup, once; `sheaf cluster up --restore` gives all members the same value
+    #[arg(long, hide = true, value_name = "NAME@ULID")]
+    pub restore: Option<GroupRestore>,
     /// Alert webhook.
     #[command(flatten)]
     pub alerts: super::AlertArgs,
@@ -247,7 +257,8 @@ pub enum ClusterCommand {
     #[command(
         after_help = "Examples:\n  sheaf cluster up cluster.yaml --dry-run\n  sheaf cluster up cluster.yaml\n\nA cluster file \
              for this machine:\n  provider: local          # or command, kubernetes, aws\n  allow: [data]\n  workers: {max: 3, \
-             idle: 1m}\n\nRepeat the command after an interruption or a reboot, or for a new link to the web UI."
+             idle: 1m}\n\nRepeat the command to apply a changed file, to upgrade to this executable, after an interruption \
+             or a reboot,\nor for a new link to the web UI."
     )]
     Up(super::UpArgs),
     /// Removes a cluster that `sheaf cluster up` has created; its store remains

@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 
 use sheaf_coordinator::background_tasks::BackgroundTaskOptions;
 use sheaf_coordinator::fleet::{AutoscaleOptions, FleetOptions};
+use sheaf_coordinator::stored_backups::BackupSchedule;
 use sheaf_coordinator::{Coordinator, CoordinatorOptions};
-use sheaf_errors::ExitReason;
+use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_providers::{ClusterFile, ProviderKind, open_provider};
 use sheaf_runtime::connect::ClusterCredentials;
 use sheaf_runtime::pki::EnrollmentOptions;
 use sheaf_runtime::secret::ClusterSecret;
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
-use sheaf_storage::stores::StoreOptions;
+use sheaf_storage::json_store::JsonStore;
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 use tracing::info;
 
 use super::{print, setup, ui};
@@ -65,9 +67,14 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
             poll_interval: args.poll_every,
             alerts: args.alerts.webhook()?,
             retention: args.retention.to_policy(),
+            backups: args.backup_name.clone().map(|name| BackupSchedule { name, interval: args.backup_every }),
         },
         fleet: FleetOptions { worker_price: args.worker_price, autoscale },
     };
+    if let Some(restore) = &args.restore {
+        let stores = StoreRegistry::new(store_options.clone()).map_err(ExecutionError::from)?;
+        restore.apply(&JsonStore { stores, base: store.clone() }, &args.state, &group).await?;
+    }
     // From here on, a signal causes a graceful shutdown.
     let mut shutdown = ShutdownSignal::listen()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to install signal handlers: {e}")))?;

@@ -1,5 +1,5 @@
-//! Background tasks of the coordinator: firing triggers, polling monitoring observations, sending alerts, and garbage
-//! collection.
+//! Background tasks of the coordinator: firing triggers, polling monitoring observations, sending alerts, backups,
+//! and garbage collection.
 //!
 //! The progress of triggers and alerts is stored in the Raft log.
 
@@ -11,6 +11,7 @@ mod trigger_progress;
 mod triggers;
 
 use std::convert::Infallible;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use sheaf_alerts::webhook::AlertWebhook;
@@ -19,6 +20,7 @@ use tracing::{info, warn};
 
 use crate::context::CoordinatorContext;
 use crate::gc::{GcSummary, RetentionPolicy, collect_garbage};
+use crate::stored_backups::BackupSchedule;
 use crate::{driver, tenancy};
 pub use triggers::TriggerManager;
 pub(crate) use triggers::has_triggers;
@@ -37,11 +39,13 @@ pub struct BackgroundTaskOptions {
     pub alerts: Option<AlertWebhook>,
     /// The retention policy of the store. `None` disables garbage collection.
     pub retention: Option<RetentionPolicy>,
+    /// The schedule of backups to the store, if there are any.
+    pub backups: Option<BackupSchedule>,
 }
 
 impl Default for BackgroundTaskOptions {
     fn default() -> Self {
-        Self { poll_interval: Duration::from_secs(10), alerts: None, retention: None }
+        Self { poll_interval: Duration::from_secs(10), alerts: None, retention: None, backups: None }
     }
 }
 
@@ -57,7 +61,14 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
         driver::clean_up_ended_jobs(context.clone(), ended_jobs).await;
         clean_stores(context, retention).await
     };
+    let back_up = async {
+        let Some(schedule) = &options.backups else { return std::future::pending::<Infallible>().await };
+        let saved_index = AtomicU64::new(0);
+        let save = || schedule.save(context, &saved_index);
+        run_periodically(context, schedule.interval, DiagnosticCode::RecordNotSaved, "could not write a backup", save).await
+    };
     tokio::select! {
+        never = back_up => never,
         never = run_periodically(context, TRIGGER_INTERVAL.min(poll_interval), DiagnosticCode::TriggerBlocked, "could not evaluate triggers", || triggers.advance_all()) => never,
         never = run_periodically(context, poll_interval, DiagnosticCode::RecordUnreadable, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
         never = run_periodically(context, poll_interval, DiagnosticCode::AlertNotDelivered, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,

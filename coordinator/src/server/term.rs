@@ -4,6 +4,7 @@
 //! Ballista spawns without a handle. The stage and merge threads end when those tasks drop their channels.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -11,7 +12,7 @@ use sheaf_cluster::id::{Millis, Term};
 use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
 use sheaf_cluster::{SchedulerStateMachine, SchedulingOptions};
 use sheaf_consensus::{ConsensusError, ConsensusLog};
-use sheaf_errors::DiagnosticCode;
+use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::access_service_server::AccessServiceServer;
 use sheaf_proto::v1::data_service_server::DataServiceServer;
@@ -27,6 +28,7 @@ use sheaf_runtime::connect::ClusterPeers;
 use sheaf_score::sql_models::open_model_source;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::documents::DocumentStore;
+use sheaf_storage::json_store::JsonStore;
 use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::mpsc;
@@ -62,6 +64,7 @@ use crate::service::transfers::UploadSlots;
 use crate::service::triggers::TriggerServiceImpl;
 use crate::service::workers::WorkerServiceImpl;
 use crate::store_health::StoreHealth;
+use crate::stored_backups::BackupSchedule;
 use crate::{driver, job_activity, job_log};
 
 /// The maximum size of a request to the node service.
@@ -74,10 +77,14 @@ const MAX_DATA_REQUEST_BYTES: usize = MAX_MESSAGE_BYTES / 8;
 /// The time for which the shutdown of a term's runtime waits for tasks that are in the middle of a computation.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The longest time by which the last backup delays a shutdown.
+const LAST_BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A running term.
 pub(super) struct LeaderTerm {
     context: CoordinatorContext,
     schema_pool: Arc<SchemaPool>,
+    backups: Option<BackupSchedule>,
     server: RoleServer,
     /// The event loop, and the task that runs the drivers and the background tasks.
     tasks: [JoinHandle<()>; 2],
@@ -87,6 +94,7 @@ pub(super) struct LeaderTerm {
 /// A term whose jobs have resumed, and which does not serve calls yet.
 pub(super) struct PreparedTerm {
     services: LeaderServices,
+    backups: Option<BackupSchedule>,
     tasks: [JoinHandle<()>; 2],
     runtime: TermRuntime,
 }
@@ -101,17 +109,18 @@ impl PreparedTerm {
         store_health: StoreHealth,
     ) -> anyhow::Result<Self> {
         let runtime = TermRuntime::start().context("start the threads of the leader")?;
+        let backups = options.background.backups.clone();
         let (services, tasks) =
             runtime.handle.spawn(async move { start_leading(log, stores, &options, metrics, store_health).await }).await??;
-        Ok(Self { services, tasks, runtime })
+        Ok(Self { services, backups, tasks, runtime })
     }
 
     /// Starts to accept connections.
     pub(super) fn serve(self, endpoint: &GrpcEndpoint) -> std::io::Result<LeaderTerm> {
-        let Self { services, tasks, runtime } = self;
+        let Self { services, backups, tasks, runtime } = self;
         let (context, schema_pool) = (services.context.clone(), Arc::clone(&services.schema_pool));
         let server = endpoint.serve(&runtime.handle, Some(context.clone()), move || services.into_routes())?;
-        Ok(LeaderTerm { context, schema_pool, server, tasks, runtime })
+        Ok(LeaderTerm { context, schema_pool, backups, server, tasks, runtime })
     }
 }
 
@@ -140,9 +149,9 @@ impl LeaderTerm {
     /// Rejects new requests, ends the streams, and stops the drivers and the event loop.
     ///
     /// Returns the future that then waits for the calls in progress and ends all remaining tasks. With `flush_logs`, the
-    /// jobs' log lines are stored first, which only works while the term lasts.
+    /// jobs' log lines and a backup are stored first, which only works while the term lasts.
     pub(super) async fn close(self, flush_logs: bool) -> impl Future<Output = ()> + Send + use<> {
-        let Self { context, server, tasks: [event_loop, drivers], runtime, .. } = self;
+        let Self { context, backups, server, tasks: [event_loop, drivers], runtime, .. } = self;
         // Stop accepting first, so that a client whose stream ends reconnects to the next server.
         let draining = server.close();
         context.closing.cancel();
@@ -157,6 +166,11 @@ impl LeaderTerm {
         let last_task = runtime.handle.spawn(async move {
             if flush_logs {
                 job_log::flush(&context).await;
+                let Some(schedule) = backups else { return };
+                let saved = tokio::time::timeout(LAST_BACKUP_TIMEOUT, schedule.save(&context, &AtomicU64::new(0))).await;
+                if let Err(error) = saved.map_err(ExecutionError::internal).flatten() {
+                    error!(code = %DiagnosticCode::RecordNotSaved, %error, "could not write a backup before the shutdown");
+                }
             }
         });
         if let Err(error) = last_task.await {
@@ -252,6 +266,11 @@ async fn start_leading(
     metrics: CoordinatorMetrics,
     store_health: StoreHealth,
 ) -> anyhow::Result<(LeaderServices, [JoinHandle<()>; 2])> {
+    if let Some(schedule) = &options.background.backups
+        && log.read(|jobs| jobs.0.term.0 == 0).await?
+    {
+        schedule.check_unused(&JsonStore { stores: stores.clone(), base: options.store.clone() }).await?;
+    }
     // Use the log directly rather than through the context, which would hang on a stopped log instead of reporting it.
     log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the Raft log")?;
     let epoch = log.read(|jobs| jobs.0.term.0).await?;

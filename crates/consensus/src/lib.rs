@@ -59,7 +59,7 @@ use sheaf_storage::stores::StoreOptions;
 pub use leadership::Leadership;
 pub use node::{RaftNode, RaftStatistics};
 pub use protocol::MemberConnectivity;
-pub use seed::seed_directory;
+pub use seed::{reseed_member, seed_directory};
 pub use service::RaftServiceImpl;
 pub use term_log::ConsensusLog;
 

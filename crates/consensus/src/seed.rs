@@ -1,4 +1,4 @@
-//! Seeding: creates the state directory of a new group of one from an exported state.
+//! Seeding: creates the state directory of a member of a new group from an exported state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use openraft::{BasicNode, CommittedLeaderId, LogId, StoredMembership, Vote};
 
-use crate::store::{PURGED, RaftDatabase, StoreError, VOTE};
+use crate::store::{PURGED, RaftDatabase, StoreError, VOTE, move_database};
 use crate::types::{RaftMembership, StoredSnapshot};
 use crate::{ConsensusError, GroupOptions, Result, StateExport};
 
@@ -15,11 +15,21 @@ use crate::{ConsensusError, GroupOptions, Result, StateExport};
 ///
 /// Returns the group's new cluster id, which keeps the members of the exported group from talking to it.
 pub async fn seed_directory(dir: &Path, node_id: u64, state: StateExport) -> Result<String> {
-    GroupOptions { node_id, ..GroupOptions::default() }.validate()?;
+    let group = GroupOptions { node_id, ..GroupOptions::default() };
+    group.validate()?;
     check_empty(dir)?;
     let cluster_id = ulid::Ulid::new().to_string();
-    write_state(dir, node_id, cluster_id.clone(), state).await.map_err(|error| error.into_consensus_error(dir))?;
+    write_state(dir, &group, cluster_id.clone(), state).await.map_err(|error| error.into_consensus_error(dir))?;
     Ok(cluster_id)
+}
+
+/// Replaces a member's state by the snapshot of a new group, all of whose peers must get the same id and state.
+///
+/// An existing database moves to a subdirectory.
+pub async fn reseed_member(dir: &Path, group: &GroupOptions, cluster_id: &str, state: StateExport) -> Result<()> {
+    let old = dir.join(format!("before-restore-{}", ulid::Ulid::new()));
+    move_database(dir, &old).map_err(|error| error.into_consensus_error(dir))?;
+    write_state(dir, group, cluster_id.to_owned(), state).await.map_err(|error| error.into_consensus_error(dir))
 }
 
 fn check_empty(dir: &Path) -> Result<()> {
@@ -37,13 +47,22 @@ fn check_empty(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn write_state(dir: &Path, node_id: u64, cluster_id: String, state: StateExport) -> std::result::Result<(), StoreError> {
-    let log_id = LogId::new(CommittedLeaderId::new(state.term, node_id), state.last_index);
-    let membership = RaftMembership::new(vec![BTreeSet::from([node_id])], BTreeMap::from([(node_id, BasicNode::default())]));
+async fn write_state(
+    dir: &Path,
+    group: &GroupOptions,
+    cluster_id: String,
+    state: StateExport,
+) -> std::result::Result<(), StoreError> {
+    let mut nodes: BTreeMap<u64, BasicNode> = group.peers.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect();
+    nodes.entry(group.node_id).or_default();
+    let voters: BTreeSet<u64> = nodes.keys().copied().collect();
+    let founder = voters.first().copied().unwrap_or(group.node_id);
+    let log_id = LogId::new(CommittedLeaderId::new(state.term, founder), state.last_index);
+    let membership = RaftMembership::new(vec![voters], nodes);
     let snapshot = StoredSnapshot::new(Some(log_id), StoredMembership::new(Some(log_id), membership), state.data);
-    let database = Arc::new(RaftDatabase::open(dir, node_id)?);
+    let database = Arc::new(RaftDatabase::open(dir, group.node_id)?);
     // The snapshot comes last. If it is missing, the directory is rejected as corrupt instead of starting empty.
-    let vote = Vote::new(state.term, node_id);
+    let vote = Vote::new(state.term, founder);
     database.write(move |changes| changes.put(PURGED, &log_id).and_then(|()| changes.put(VOTE, &vote))).await?;
     database.save_member_record(Some(cluster_id), /* may_be_stale */ false).await?;
     database.save_snapshot(&snapshot).await?;

@@ -512,6 +512,20 @@ impl CommitAnchor {
     }
 }
 
+/// Moves the files of a database, which may be damaged or absent, into the directory `to`.
+pub(crate) fn move_database(dir: &Path, to: &Path) -> Result<()> {
+    // The anchor's lock keeps the files of a running member in place.
+    let _anchor = CommitAnchor::open(dir)?;
+    if !dir.join(DATABASE_FILE).exists() {
+        return fs::remove_file(dir.join(ANCHOR_FILE)).map_err(file_error("remove the anchor file"));
+    }
+    fs::create_dir_all(to).map_err(file_error("create a directory for the old database"))?;
+    for name in [DATABASE_FILE, ANCHOR_FILE] {
+        fs::rename(dir.join(name), to.join(name)).map_err(file_error("move the old database"))?;
+    }
+    Ok(())
+}
+
 /// Opens the database and verifies every page.
 ///
 /// A new database is created under a temporary name, because a partially created one could never be opened after a
