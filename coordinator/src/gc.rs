@@ -39,6 +39,8 @@ const TRANSFER_RETENTION: Duration = DAY;
 pub struct RetentionPolicy {
     /// The time for which finished jobs are retained, with their logs, results and unpublished models.
     pub jobs: Option<Duration>,
+    /// Whether jobs that have trained a model are retained regardless of their age.
+    pub keeps_job_models: bool,
     /// The number of most recent versions of each model that are retained.
     pub versions: Option<usize>,
     /// The time for which monitoring observations are retained.
@@ -53,7 +55,15 @@ pub struct RetentionPolicy {
 
 impl Default for RetentionPolicy {
     fn default() -> Self {
-        Self { jobs: None, versions: None, observations: None, min_age: DAY / 24, abandoned: Vec::new(), dry_run: false }
+        Self {
+            jobs: None,
+            keeps_job_models: false,
+            versions: None,
+            observations: None,
+            min_age: DAY / 24,
+            abandoned: Vec::new(),
+            dry_run: false,
+        }
     }
 }
 
@@ -195,7 +205,9 @@ impl GarbageCollector<'_> {
             && !self.policy.dry_run
             && files.iter().any(|file| file.name.starts_with(OUTPUTS_DIR))
             && !dead_jobs::try_remove_staged_outputs(self.store, job, self.outputs).await;
-        let has_expired = !has_staged_files && self.policy.jobs.is_some_and(|age| self.all_older_than(files, age));
+        let has_kept_model = self.policy.keeps_job_models && files.iter().any(|file| file.name == "model.json");
+        let has_expired =
+            !has_staged_files && !has_kept_model && self.policy.jobs.is_some_and(|age| self.all_older_than(files, age));
         // Remove a job that has ended, is not referenced, and was abandoned or has expired.
         if !is_unfinished && !self.in_use.contains(job) && (is_abandoned || has_expired) {
             // Ending the job has changed its files.

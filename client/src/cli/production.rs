@@ -179,6 +179,9 @@ pub struct RetentionArgs {
     /// Deletes jobs that ended longer ago than this, with their logs, results and unpublished models
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub keep_jobs: Option<Duration>,
+    /// Exempts the jobs that have trained a model from --keep-jobs
+    #[arg(long, requires = "keep_jobs")]
+    pub keep_job_models: bool,
     /// Keeps only the newest N versions of each model, plus versions that have an alias or are rollback targets
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     pub keep_versions: Option<u32>,
@@ -194,6 +197,7 @@ impl RetentionArgs {
             (self.keep_jobs, self.keep_versions.map(|count| count as usize), self.keep_observations);
         (jobs.or(observations).is_some() || versions.is_some()).then(|| RetentionPolicy {
             jobs,
+            keeps_job_models: self.keep_job_models,
             versions,
             observations,
             ..RetentionPolicy::default()
