@@ -43,7 +43,9 @@ impl StopGate {
 impl JobDriver {
     /// Returns the document of the current phase's commit decision, if a previous leader logged one.
     pub(super) fn decided_document(&self) -> Option<&String> {
-        self.commit_decision.as_ref().filter(|decision| decision.phase == self.phase_number)?.document.as_ref()
+        let decision = self.commit_decision.as_ref()?;
+        let is_current = decision.phase == self.phase_number || self.journal.was_abandoned_in(decision.phase, &self.phase_name());
+        decision.document.as_ref().filter(|_| is_current)
     }
 
     /// Logs the decision to commit the current phase, with a document that another leader needs to complete the commit.

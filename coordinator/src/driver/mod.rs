@@ -225,6 +225,9 @@ impl JobDriver {
         context.propose(ClusterLogEntry::JobStarted { job: job.clone(), now: now() }).await?;
         let demand = spec.estimate.to_demand(spec.python_device.is_some());
         context.fleet.start_job(job.clone(), record.namespace.clone(), spec.origin.clone(), demand).await;
+        let may_train = matches!(&spec.request, JobRequest::Run { job } if !job.only_writes());
+        let journal = PhaseJournal::open(&context.documents, record.phases, record.commit_decision.as_ref(), may_train).await?;
+        let first_phase = journal.first_phase;
         let mut driver = JobDriver {
             may_be_repeated: spec.accepted_epoch != context.epoch || spec.first_job.is_some() || record.started.is_some(),
             context,
@@ -240,12 +243,12 @@ impl JobDriver {
             cause: spec.cause,
             extracts: Vec::new(),
             dataset_role: DatasetRole::Job,
-            journal: PhaseJournal::new(record.phases),
+            journal,
             checkpoints: record.checkpoints,
             commit_decision: record.commit_decision,
             stop_gate,
-            phase_number: 0,
-            next_stage_number: 0,
+            phase_number: first_phase,
+            next_stage_number: first_phase * STAGES_PER_PHASE,
             open_phase: None,
             phase_seconds: Vec::new(),
             timings: Vec::new(),
@@ -254,7 +257,11 @@ impl JobDriver {
             spec_writer: StageSpecWriter::default(),
             user_code_scope: None,
         };
-        if record.started.is_some() {
+        if first_phase > 0 {
+            let note = "the job was restarted from the beginning, because the cluster changed to another numeric version";
+            driver.log(None, note.to_owned());
+            driver.warn(note);
+        } else if record.started.is_some() {
             let finished = driver.journal.count_finished();
             let cause =
                 if record.term.0 == driver.context.epoch { "the store was unavailable" } else { "the coordinator was restarted" };
@@ -275,7 +282,15 @@ impl JobDriver {
 
     /// Returns the location of the files that are removed when the job ends.
     fn temporary_directory(&self) -> String {
-        sheaf_storage::documents::join(&self.context.store_root, &format!("jobs/{}/prepared", self.job))
+        sheaf_storage::documents::join(&self.context.store_root, &self.run_directory())
+    }
+
+    /// Returns that location relative to the store root. A restarted job must not find the files of its earlier run.
+    fn run_directory(&self) -> String {
+        match self.journal.first_phase {
+            0 => format!("jobs/{}/prepared", self.job),
+            phase => format!("jobs/{}/prepared/run-{phase}", self.job),
+        }
     }
 
     /// Returns the location of the fragments of all outputs.
@@ -285,7 +300,7 @@ impl JobDriver {
 
     /// Returns the directory for materialized shards, relative to the store root.
     fn prepared_directory(&self) -> String {
-        let directory = format!("jobs/{}/prepared", self.job);
+        let directory = self.run_directory();
         match self.dataset_role {
             DatasetRole::Job => directory,
             DatasetRole::Check(number) => format!("{directory}/checked-{number}"),
@@ -334,7 +349,7 @@ impl JobDriver {
     /// phase.
     async fn enter_phase<T: DeserializeOwned>(&mut self, phase: &str, detail: &str) -> Result<Option<T>, ExecutionError> {
         let Some(document) = self.start_phase(phase, detail).await? else { return Ok(None) };
-        let JournaledPhase { value, warnings, timings, seconds } = self.context.documents.get_record(&document).await?;
+        let JournaledPhase { value, warnings, timings, seconds, .. } = self.context.documents.get_record(&document).await?;
         // Restore the warnings and timings that the phase produced when it ran.
         for warning in warnings {
             self.warn(warning);
@@ -389,7 +404,8 @@ impl JobDriver {
             self.open_phase.as_ref().ok_or_else(|| ExecutionError::internal("a phase was finished that was not entered"))?;
         let seconds = open.seconds();
         let (warnings, timings) = (self.warnings[open.first_warning..].to_vec(), self.timings[open.first_timing..].to_vec());
-        let document = self.context.documents.put_record(&JournaledPhase { value, warnings, timings, seconds }).await?;
+        let run = self.journal.current_run();
+        let document = self.context.documents.put_record(&JournaledPhase { value, run, warnings, timings, seconds }).await?;
         let entry = ClusterLogEntry::PhaseFinished { job: self.job.clone(), number: self.phase_number, document, now: now() };
         self.context.propose(entry).await?;
         crash::crash_point("after-journal");
