@@ -109,7 +109,18 @@ impl ProcessTable {
     }
 
     /// Starts a [`background_command`] unless `name` is running, and appends its output to a log.
-    pub(crate) fn start(&self, name: &str, mut command: Command, log_name: &str) -> Result<(), ProviderError> {
+    pub(crate) fn start(&self, name: &str, command: Command, log_name: &str) -> Result<(), ProviderError> {
+        self.start_and_watch(name, command, log_name, |_| ())
+    }
+
+    /// Like [`Self::start`], and calls `on_exit` if the process ends before the caller does.
+    pub(crate) fn start_and_watch(
+        &self,
+        name: &str,
+        mut command: Command,
+        log_name: &str,
+        on_exit: impl FnOnce(ExitStatus) + Send + 'static,
+    ) -> Result<(), ProviderError> {
         if self.is_running(name)? {
             return Ok(());
         }
@@ -118,7 +129,7 @@ impl ProcessTable {
         pid_file.lock().map_err(&failed)?;
         let log = File::options().create(true).append(true).open(self.log_file(log_name)).map_err(&failed)?;
         let mut child = command.stdin(pid_file).stdout(log.try_clone().map_err(&failed)?).stderr(log).spawn().map_err(&failed)?;
-        tokio::spawn(async move { child.wait().await });
+        tokio::spawn(async move { child.wait().await.map(on_exit) });
         Ok(())
     }
 
