@@ -4,14 +4,18 @@
 //! |---|---|
 //! | `fleet/workloads.rs` | the running jobs and queries, with their workers and their demand |
 //! | `fleet/meter.rs` | usage accounts in the Raft log |
+//! | `fleet/budgets.rs` | applies the budgets of namespaces to running work |
 //! | `fleet/history.rs` | the recent load and departures, for the web UI |
 //! | `fleet/autoscaler.rs` | executes the decisions of the autoscaler state machine |
+//! | `fleet/provider_text.rs` | shortens and redacts the messages and logs of machines |
 //! | `fleet/options.rs` | the settings, and the command line and credentials of a launched worker |
 
 mod autoscaler;
+mod budgets;
 mod history;
 mod meter;
 mod options;
+mod provider_text;
 mod workloads;
 
 use std::convert::Infallible;
@@ -25,6 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 use self::autoscaler::FleetAutoscaler;
+use self::budgets::BudgetWatch;
 use self::history::HistoryRecorder;
 use self::meter::UsageMeter;
 pub(crate) use self::options::LaunchTemplate;
@@ -40,7 +45,7 @@ use crate::fleet_status::{FleetMessage, job_account};
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The number of changes in one log entry, which keeps it below the size limit.
-const MAX_CHANGES_PER_ENTRY: usize = 50;
+const MAX_CHANGES_PER_ENTRY: usize = 16;
 
 /// The fleet task of one term.
 pub(crate) struct FleetManager {
@@ -48,6 +53,8 @@ pub(crate) struct FleetManager {
     inbox: mpsc::UnboundedReceiver<FleetMessage>,
     workloads: WorkloadTracker,
     meter: UsageMeter,
+    budgets: BudgetWatch,
+    is_limit_reached: bool,
     history: HistoryRecorder,
     autoscaler: Option<FleetAutoscaler>,
 }
@@ -62,7 +69,16 @@ impl FleetManager {
     ) -> Result<Self, ExecutionError> {
         let meter = UsageMeter::load(&context, worker_price).await?;
         let autoscaler = FleetAutoscaler::load(&context, template).await?;
-        Ok(Self { context, inbox, workloads: WorkloadTracker::default(), meter, history: HistoryRecorder::default(), autoscaler })
+        Ok(Self {
+            context,
+            inbox,
+            workloads: WorkloadTracker::default(),
+            meter,
+            budgets: BudgetWatch::default(),
+            is_limit_reached: false,
+            history: HistoryRecorder::default(),
+            autoscaler,
+        })
     }
 
     /// Runs until the future is dropped.
@@ -94,9 +110,27 @@ impl FleetManager {
         self.meter.charge(&self.context, launched, &load.workers, &mut workloads, now);
         self.history.record(&self.context.fleet, &load, &workloads, now);
         let is_reserved = self.context.fleet.poll_reservations();
+        self.budgets.apply(&self.context, &mut workloads).await;
+        let waiting_jobs = load.jobs.keys().filter(|job| self.context.store_health.describe_wait(job).is_some()).count();
+        self.context.metrics.fleet().jobs_waiting_for_store.set(waiting_jobs as i64);
+
+        let refusal = self.context.fleet.describe_spending_limit();
+        let was_limit_reached = std::mem::replace(&mut self.is_limit_reached, refusal.is_some());
+        if let Some(refusal) = refusal.filter(|_| !was_limit_reached) {
+            warn!(code = %DiagnosticCode::SpendingLimitReached, "{refusal}");
+            // The next leader must not launch the workers again.
+            self.meter.save(&self.context).await;
+            for job in load.jobs.keys() {
+                send_note(&self.context, job, format!("the launched workers stop, because {refusal}"));
+            }
+        }
+
+        let drained_workers = std::mem::take(&mut self.context.fleet.lock().drained_workers);
         if let Some(autoscaler) = &mut self.autoscaler {
+            autoscaler.record_drains(&drained_workers);
             autoscaler.scale(&self.context, &load.workers, &workloads, is_reserved).await;
-            autoscaler.shut_down_if_idle(&self.context, is_reserved || !workloads.is_empty() || !load.jobs.is_empty()).await;
+            let has_client = is_reserved || workloads.iter().any(|workload| workload.job.is_none());
+            autoscaler.shut_down_if_idle(&self.context, &load, has_client).await;
         }
         self.meter.save_periodically(&self.context).await;
     }

@@ -90,6 +90,9 @@ pub async fn describe_wait(context: &CoordinatorContext, job: &JobId) -> Result<
         None if is_held || context.query_registry.is_waiting_for_worker(job) => "waiting for a worker".to_owned(),
         other => return Ok(other.map(|reason| reason.to_string())),
     };
+    if context.fleet.lock().unsuitable_jobs.contains(job) {
+        return Ok(Some(format!("{lack_of_workers}, or add that to `workers.arguments` in the cluster file")));
+    }
     Ok(Some(context.fleet.describe_wait().unwrap_or(lack_of_workers)))
 }
 

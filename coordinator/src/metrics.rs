@@ -10,6 +10,7 @@
 //! the scheduler, `message` a step input, `chapter` a broadcast variable and `note` a scheduling event.
 
 pub mod background_tasks;
+pub(crate) mod fleet;
 mod queries;
 mod raft;
 pub(crate) mod schema_inference;
@@ -26,6 +27,7 @@ use sheaf_runtime::metrics::{CounterMetric, DurationHistogram, FixedLabelFamily,
 
 pub use self::queries::SqlQueryMetrics;
 use crate::metrics::background_tasks::BackgroundTaskMetrics;
+use crate::metrics::fleet::FleetMetrics;
 use crate::metrics::raft::RaftRoleMetrics;
 use crate::metrics::schema_inference::SchemaMetrics;
 use crate::stage_timings::StepTotals;
@@ -69,6 +71,7 @@ struct MetricHandles {
     queries: SqlQueryMetrics,
     background: BackgroundTaskMetrics,
     schemas: SchemaMetrics,
+    fleet: FleetMetrics,
     scheduler_events: CounterMetric,
     decision_duration: DurationHistogram,
     commands: FixedLabelFamily<CounterMetric>,
@@ -135,6 +138,7 @@ impl CoordinatorMetrics {
             queries: SqlQueryMetrics::new(&mut registry),
             background: BackgroundTaskMetrics::new(&mut registry),
             schemas: SchemaMetrics::new(&mut registry),
+            fleet: FleetMetrics::new(&mut registry),
             scheduler_events: registry.counter("engine_events", "Number of events handled by the scheduler state machine"),
             decision_duration: registry
                 .duration_histogram("engine_decision_seconds", "Time that the scheduler state machine takes to handle one event"),
@@ -216,6 +220,11 @@ impl CoordinatorMetrics {
     /// Returns the metrics of schema inference.
     pub(crate) fn schemas(&self) -> SchemaMetrics {
         self.inner.schemas.clone()
+    }
+
+    /// Returns the metrics of launches and spending.
+    pub(crate) fn fleet(&self) -> &FleetMetrics {
+        &self.inner.fleet
     }
 
     /// Returns the metrics of SQL queries.
@@ -383,6 +392,7 @@ impl CoordinatorMetrics {
         self.refresh_gauges(&SchedulerStateMachine::new(SchedulingOptions::default(), Term(0)));
         self.inner.queries.observe_queries(0);
         self.background().monitoring.clear();
+        self.fleet().clear();
         self.lock_submission_times().clear();
     }
 

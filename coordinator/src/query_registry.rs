@@ -94,6 +94,7 @@ pub(crate) struct QueryActivity {
     pub namespace: String,
     pub origin: Option<ProgramAction>,
     pub progress: QueryProgressSnapshot,
+    pub waits_for_client: bool,
 }
 
 /// Returns whether an id or id prefix refers to an ad-hoc query. Job ids start with a digit.
@@ -168,7 +169,8 @@ impl QueryRegistry {
                 QueryOwner::AdHoc(info) => (None, info.requested_namespace.clone(), info.origin.clone()),
                 QueryOwner::Job(job) => (Some(job.clone()), String::new(), None),
             };
-            QueryActivity { job, namespace, origin, progress: entry.progress.snapshot() }
+            let waits_for_client = entry.wait == Some(QueryWait::Client);
+            QueryActivity { job, namespace, origin, progress: entry.progress.snapshot(), waits_for_client }
         };
         let is_recent = |entry: &&QueryEntry| entry.end.as_ref().is_none_or(|(ended_ms, _)| *ended_ms >= since_ms);
         self.lock_entries().iter().filter(is_recent).map(describe).collect()

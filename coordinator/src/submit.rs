@@ -109,7 +109,7 @@ pub async fn submit(
         return Ok(duplicate);
     }
     let context = &tenancy::enter_namespace(context, &options.namespace).await.map_err(internal_status)?;
-    tenancy::check_budget(context).await.map_err(quota_status)?;
+    tenancy::check_spending(context).await.map_err(quota_status)?;
     let accepted_at = now();
     // Databases are asked only for their schemas until the job runs.
     let schemas = ExtractScope::temporary(&context.store_root, Some(0));

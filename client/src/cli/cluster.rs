@@ -112,6 +112,9 @@ pub struct CoordinatorArgs {
     /// takes precedence for launched workers
     #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
     pub worker_price: Option<f64>,
+    /// Also stop the running jobs, queries and previews of a namespace that has spent its monthly budget
+    #[arg(long)]
+    pub hard_budgets: bool,
     /// Maximum number of concurrently running jobs
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
     pub running_jobs: u32,

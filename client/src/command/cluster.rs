@@ -157,14 +157,43 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
 
 fn describe_autoscaler(status: &v1::AutoscalerStatus) -> String {
     let v1::AutoscalerStatus { provider, min_workers, max_workers, desired_workers, starting_workers, problem, .. } = status;
-    let problem = if problem.is_empty() { String::new() } else { format!("last failure: {}\n", escape_message(problem)) };
-    format!(
-        "\nautoscaling from {min_workers} to {max_workers} {provider} workers: {desired_workers} needed, {starting_workers} \
-         starting\n{problem}"
-    )
+    let mut lines = vec![format!(
+        "autoscaling from {min_workers} to {max_workers} {provider} workers: {desired_workers} needed, {starting_workers} starting"
+    )];
+    if status.outdated_workers > 0 {
+        lines.push(format!("outdated workers that are being stopped: {}", status.outdated_workers));
+    }
+    if let Some((spent, limit)) = status.monthly_spending.zip(status.monthly_spending_limit) {
+        lines.push(format!("spent this month: {spent:.4} of at most {limit}"));
+    }
+    if status.launch_failures > 0 {
+        lines.push(format!("failed launches under this leader: {}", status.launch_failures));
+    }
+    if !problem.is_empty() {
+        lines.push(format!("last failure: {problem}"));
+    }
+    if let Some(launch) = status.failed_launch.as_ref().filter(|launch| !launch.machine.is_empty() || !launch.log_tail.is_empty())
+    {
+        let v1::LaunchSummary { id, machine, log_tail, .. } = launch;
+        lines.push(match log_tail.is_empty() {
+            true => format!("no output of launch {id} ({machine}) is available"),
+            false => format!("last output of launch {id} ({machine}):"),
+        });
+        lines.extend(log_tail.lines().map(|line| format!("  {line}")));
+    }
+    format!("\n{}\n", escape_message(&lines.join("\n")))
 }
 
 fn autoscaler_json(status: &v1::AutoscalerStatus) -> Value {
+    let failed_launch = status.failed_launch.as_ref().map(|launch| {
+        json!({
+            "id": launch.id,
+            "state": launch.state,
+            "machine": launch.machine,
+            "provider_status": launch.provider_status,
+            "log_tail": launch.log_tail,
+        })
+    });
     json!({
         "provider": status.provider,
         "min_workers": status.min_workers,
@@ -172,6 +201,11 @@ fn autoscaler_json(status: &v1::AutoscalerStatus) -> Value {
         "desired_workers": status.desired_workers,
         "starting_workers": status.starting_workers,
         "problem": (!status.problem.is_empty()).then_some(&status.problem),
+        "failed_launch": failed_launch,
+        "launch_failures": status.launch_failures,
+        "outdated_workers": status.outdated_workers,
+        "monthly_spending": status.monthly_spending,
+        "monthly_spending_limit": status.monthly_spending_limit,
     })
 }
 

@@ -69,7 +69,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
             retention: args.retention.to_policy(),
             backups: args.backup_name.clone().map(|name| BackupSchedule { name, interval: args.backup_every }),
         },
-        fleet: FleetOptions { worker_price: args.worker_price, autoscale },
+        fleet: FleetOptions { worker_price: args.worker_price, has_hard_budgets: args.hard_budgets, autoscale },
     };
     if let Some(restore) = &args.restore {
         let stores = StoreRegistry::new(store_options.clone()).map_err(ExecutionError::from)?;
@@ -145,8 +145,10 @@ fn open_autoscaler(
     }
     file.workers.price_per_hour = file.workers.price_per_hour.or(args.worker_price);
     let provider = open_provider(&file, &args.state)?;
-    let allowed_locations = locations.iter().map(|location| setup::absolute_location(location)).collect::<Result<_, _>>()?;
-    Ok(Some(AutoscaleOptions { file, provider, allowed_locations }))
+    let allowed_locations: Vec<String> =
+        locations.iter().map(|location| setup::absolute_location(location)).collect::<Result<_, _>>()?;
+    let revision = file.compute_worker_revision(&allowed_locations)?;
+    Ok(Some(AutoscaleOptions { file, provider, allowed_locations, revision }))
 }
 
 /// Writes `address` to `file`, if both are given.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sheaf_cluster::autoscale::ParallelismLimit;
 use sheaf_cluster::id::{JobId, WorkerId};
-use sheaf_cluster::{StageProgress, WaitReason};
+use sheaf_cluster::{StageProgress, WaitReason, WorkerRequirement};
 use sheaf_proto::v1;
 
 use super::{EventLoop, StageEntry};
@@ -36,8 +36,8 @@ pub struct JobLoad {
     pub parallelism: Option<ParallelismLimit>,
     /// The number of queued jobs per running job of its namespace.
     pub successors: f64,
-    /// Whether no worker has the features that it requires.
-    pub lacks_capable_worker: bool,
+    /// The features that it requires, if no available worker has them.
+    pub unmet_requirement: Option<WorkerRequirement>,
 }
 
 impl LoadSnapshot {
@@ -54,7 +54,9 @@ impl EventLoop {
         for job in self.scheduler.running_jobs() {
             let load = snapshot.jobs.entry(job.clone()).or_default();
             load.successors = self.scheduler.measure_backlog(&job);
-            load.lacks_capable_worker = matches!(self.scheduler.wait_reason(&job), Some(WaitReason::NoCapableWorker(_)));
+            if let Some(WaitReason::NoCapableWorker(requirement)) = self.scheduler.wait_reason(&job) {
+                load.unmet_requirement = Some(requirement);
+            }
         }
         for progress in self.scheduler.stages() {
             let load = snapshot.jobs.entry(progress.stage.job.clone()).or_default();

@@ -5,40 +5,44 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::autoscale::{
     AutoscaleCommand, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchState, ObservedWorker, WorkerSize,
     WorkloadDemand,
 };
 use sheaf_cluster::id::{JobId, WorkerId};
 use sheaf_cluster::usage::MeteredMachine;
+use sheaf_cluster::{SchedulerEvent, WorkerCapabilities};
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_proto::v1;
-use sheaf_providers::{LaunchedMachine, ProviderError};
+use sheaf_providers::{LaunchedMachine, MachineDiagnosis, ProviderError};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::options::LaunchTemplate;
+use super::provider_text::{shorten, take_log_tail};
 use super::workloads::ActiveWorkload;
 use super::{commit, encode_change, send_note};
 use crate::background_tasks::has_triggers;
 use crate::background_tasks::key_value::scan_prefix;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::event_loop::LoopInput;
+use crate::event_loop::{LoadSnapshot, LoopInput};
+use crate::fleet_status::quote_log;
+use crate::metrics::fleet::LAUNCH_STATES;
 
 const LAUNCH_PREFIX: &str = "launch/";
 
-/// The number of characters that are kept of a provider's message.
-const MAX_MESSAGE_CHARS: usize = 400;
+/// The number of characters of the workers' revision in a launch ID.
+const REVISION_CHARS: usize = 6;
 
 /// The number of random characters that distinguish the launch IDs of one leader.
-const RANDOM_ID_CHARS: usize = 10;
+const RANDOM_ID_CHARS: usize = 7;
 
 enum ProviderAnswer {
     Launched(String, Result<LaunchedMachine, ProviderError>),
     Listed(Result<Vec<String>, ProviderError>),
     Terminated(String, Result<(), ProviderError>),
+    Diagnosed(String, Result<MachineDiagnosis, ProviderError>),
 }
 
 pub(super) struct FleetAutoscaler {
@@ -48,6 +52,7 @@ pub(super) struct FleetAutoscaler {
     /// The jobs that a launched worker could not run, for which no more are launched or kept.
     unsuitable_jobs: BTreeSet<JobId>,
     termination_error: Option<String>,
+    launch_failures: u64,
     idle_since: Instant,
 }
 
@@ -65,14 +70,16 @@ impl FleetAutoscaler {
             return Ok(None);
         };
         // The end of a ULID is its random part.
-        let prefix = format!("w{}", ulid::Ulid::new().to_string()[ulid::ULID_LEN - RANDOM_ID_CHARS..].to_lowercase());
-        let state = AutoscalerStateMachine::new(template.options.to_policy(), prefix, records, now());
+        let leader_id = ulid::Ulid::new().to_string()[ulid::ULID_LEN - RANDOM_ID_CHARS..].to_lowercase();
+        let revision = format!("w{}", &template.options.revision[..REVISION_CHARS]);
+        let state = AutoscalerStateMachine::new(template.options.to_policy(), &revision, &leader_id, records, now());
         let autoscaler = Self {
             state,
             template,
             calls: JoinSet::new(),
             unsuitable_jobs: BTreeSet::new(),
             termination_error: None,
+            launch_failures: 0,
             idle_since: Instant::now(),
         };
         autoscaler.publish(context, 0);
@@ -92,6 +99,10 @@ impl FleetAutoscaler {
         record.price_per_hour.or(self.template.options.file.workers.price_per_hour)
     }
 
+    pub fn record_drains(&mut self, workers: &[String]) {
+        workers.iter().for_each(|name| self.state.record_drain(name));
+    }
+
     /// Makes and executes one decision. `is_reserved` tells whether a preview or schema inference needs a worker.
     pub async fn scale(
         &mut self,
@@ -102,13 +113,14 @@ impl FleetAutoscaler {
     ) {
         while let Some(answer) = self.calls.try_join_next() {
             match answer {
-                Ok(answer) => self.record_answer(answer),
+                Ok(answer) => self.record_answer(context, answer),
                 Err(error) => assert!(error.is_cancelled(), "a call to the provider panicked: {error}"),
             }
         }
+        let mut demands = self.select_demands(context, workers, workloads);
         let workers: Vec<ObservedWorker> = workers.iter().map(|worker| observe_worker(worker, workloads, is_reserved)).collect();
-        let mut demands = self.select_demands(context, &workers, workloads);
         demands.extend(is_reserved.then(WorkloadDemand::default));
+        self.state.suspend(context.fleet.describe_spending_limit(), now());
         let decision = self.state.decide(&workers, &demands, now());
         let mut changes = Vec::new();
         for (id, record) in decision.changes {
@@ -125,14 +137,21 @@ impl FleetAutoscaler {
         for command in decision.commands {
             self.execute(context, command);
         }
+        self.launch_failures += decision.failures.len() as u64;
         self.publish(context, decision.desired);
+        for id in &decision.failures {
+            announce_failure(context, id, workloads);
+        }
         context.fleet.lock().held_jobs.retain(|_, job| !self.state.should_begin(job.demand, &workers, now().since(job.since)));
     }
 
-    /// Stops the coordinators once there has been no work for `shutdown_after_idle`, and no machine is left.
-    pub async fn shut_down_if_idle(&mut self, context: &CoordinatorContext, has_work: bool) {
+    /// Stops the coordinators once there has been no work for `shutdown_after_idle`, and no machine is left. A job
+    /// that only an operator can help is no work. `has_client` tells whether a query or preview is under way.
+    pub async fn shut_down_if_idle(&mut self, context: &CoordinatorContext, load: &LoadSnapshot, has_client: bool) {
         let Some(period) = self.template.options.file.shutdown_after_idle else { return };
-        if has_work {
+        let cannot_launch = self.state.are_machines_failing() || context.fleet.describe_spending_limit().is_some();
+        let can_run_jobs = !cannot_launch || !load.workers.is_empty();
+        if has_client || (can_run_jobs && load.jobs.keys().any(|job| !self.unsuitable_jobs.contains(job))) {
             self.idle_since = Instant::now();
         }
         if self.idle_since.elapsed() < period || self.state.count_up_to(LaunchState::Terminating) > 0 {
@@ -144,6 +163,10 @@ impl FleetAutoscaler {
             Ok(true) => info!("the cluster is idle, but keeps running for its triggers"),
             Ok(false) => {
                 warn!(code = %DiagnosticCode::IdleShutdown, "stopping the coordinators after `shutdown_after_idle`; `sheaf cluster up` starts them again");
+                for job in load.jobs.keys() {
+                    let text = "no worker can run the job, so the idle cluster stops; the job resumes after `sheaf cluster up`";
+                    send_note(context, job, text.to_owned());
+                }
                 if let Err(error) = self.template.options.provider.stop_coordinators().await {
                     warn!(code = %DiagnosticCode::ProviderFailed, %error, "could not stop the coordinators");
                 }
@@ -158,14 +181,22 @@ impl FleetAutoscaler {
     fn select_demands(
         &mut self,
         context: &CoordinatorContext,
-        workers: &[ObservedWorker],
+        workers: &[v1::WorkerSummary],
         workloads: &[ActiveWorkload],
     ) -> Vec<WorkloadDemand> {
+        // All current launches have the same features, so one worker that lacks a job's requirement speaks for them all.
         let launched = self.list_machines();
-        let has_launched_worker = workers.iter().any(|worker| !worker.is_draining && launched.contains_key(&worker.name));
-        let starved = workloads.iter().filter(|workload| workload.demand.lacks_capable_worker);
-        let starved = starved.filter_map(|workload| workload.job.clone());
-        self.unsuitable_jobs = starved.filter(|job| has_launched_worker || self.unsuitable_jobs.contains(job)).collect();
+        let current =
+            workers.iter().filter(|worker| launched.contains_key(&worker.name) && !self.state.is_outdated(&worker.name));
+        let offers: Vec<WorkerCapabilities> = current.map(|worker| worker.python.clone().unwrap_or_default().into()).collect();
+        let find_unsuitable = |workload: &ActiveWorkload| {
+            let requirement = workload.unmet_requirement.as_ref()?;
+            workload.job.clone().filter(|job| match offers.is_empty() {
+                true => self.unsuitable_jobs.contains(job),
+                false => !offers.iter().any(|offer| offer.satisfies(requirement)),
+            })
+        };
+        self.unsuitable_jobs = workloads.iter().filter_map(find_unsuitable).collect();
         let can_advance = |job: &JobId| !self.unsuitable_jobs.contains(job) && context.store_health.describe_wait(job).is_none();
         workloads
             .iter()
@@ -181,11 +212,16 @@ impl FleetAutoscaler {
                 Ok(launch) => {
                     self.calls.spawn(async move { ProviderAnswer::Launched(id, provider.launch(&launch).await) });
                 }
-                Err(error) => self.record_answer(ProviderAnswer::Launched(id, Err(ProviderError::Invalid(error.to_string())))),
+                Err(error) => {
+                    self.record_answer(context, ProviderAnswer::Launched(id, Err(ProviderError::Invalid(error.to_string()))))
+                }
             },
             AutoscaleCommand::Drain(worker) => context.events.send(LoopInput::Event(SchedulerEvent::DrainRequested { worker })),
             AutoscaleCommand::Terminate(id) => {
                 self.calls.spawn(async move { ProviderAnswer::Terminated(id.clone(), provider.terminate(&id).await) });
+            }
+            AutoscaleCommand::Diagnose(id) => {
+                self.calls.spawn(async move { ProviderAnswer::Diagnosed(id.clone(), provider.diagnose(&id).await) });
             }
             AutoscaleCommand::List => {
                 self.calls.spawn(async move { ProviderAnswer::Listed(provider.list().await) });
@@ -193,22 +229,29 @@ impl FleetAutoscaler {
         }
     }
 
-    fn record_answer(&mut self, answer: ProviderAnswer) {
+    /// Counts a failed call to the provider, and returns its error as a line that users may see.
+    fn record_error(&self, context: &CoordinatorContext, call: &str, error: &ProviderError) -> String {
+        context.metrics.fleet().provider_errors.with_label(call).inc();
+        shorten(&self.template.redact(&error.to_string()))
+    }
+
+    fn record_answer(&mut self, context: &CoordinatorContext, answer: ProviderAnswer) {
         match answer {
-            ProviderAnswer::Launched(id, result) => {
-                let outcome = match result.inspect_err(
-                    |error| warn!(code = %DiagnosticCode::ProviderFailed, launch = id, %error, "could not launch a worker"),
-                ) {
-                    Ok(LaunchedMachine { description, price_per_hour }) => {
-                        LaunchOutcome::Created { machine: shorten(description), price_per_hour }
-                    }
-                    Err(error @ ProviderError::Transient(_)) => LaunchOutcome::Unknown(shorten(error)),
-                    Err(error) => LaunchOutcome::Refused(shorten(error)),
+            ProviderAnswer::Launched(id, Ok(LaunchedMachine { description, price_per_hour })) => {
+                self.state.record_launch(&id, LaunchOutcome::Created { machine: shorten(&description), price_per_hour }, now());
+            }
+            ProviderAnswer::Launched(id, Err(error)) => {
+                let full_message = self.template.redact(&error.to_string());
+                warn!(code = %DiagnosticCode::ProviderFailed, launch = id, error = full_message, "could not launch a worker");
+                let message = self.record_error(context, "launch", &error);
+                let outcome = match error {
+                    ProviderError::Transient(_) => LaunchOutcome::Unknown(message),
+                    _ => LaunchOutcome::Refused(message),
                 };
                 self.state.record_launch(&id, outcome, now());
             }
             ProviderAnswer::Listed(result) => {
-                let listing = result.map(BTreeSet::from_iter).map_err(shorten);
+                let listing = result.map(BTreeSet::from_iter).map_err(|error| self.record_error(context, "list", &error));
                 if let Err(error) = &listing
                     && self.state.problem() != Some(error.as_str())
                 {
@@ -220,7 +263,16 @@ impl FleetAutoscaler {
                 let result = result.inspect_err(
                     |error| warn!(code = %DiagnosticCode::ProviderFailed, launch = id, %error, "could not terminate a machine"),
                 );
-                self.termination_error = result.err().map(shorten);
+                self.termination_error = result.err().map(|error| self.record_error(context, "terminate", &error));
+            }
+            ProviderAnswer::Diagnosed(id, result) => {
+                let MachineDiagnosis { status, log } = result.unwrap_or_else(|error| {
+                    let error = self.record_error(context, "diagnose", &error);
+                    warn!(code = %DiagnosticCode::ProviderFailed, launch = id, error, "could not read a machine's status and log");
+                    MachineDiagnosis::default()
+                });
+                let status = shorten(&self.template.redact(&status));
+                self.state.record_diagnosis(&id, status, take_log_tail(&self.template.redact(&log)), now());
             }
         }
     }
@@ -236,14 +288,33 @@ impl FleetAutoscaler {
             joined_ms: record.joined.map(|time| time.0),
             ended_ms: record.ended.map(|time| time.0),
             price_per_hour: self.find_price(record),
-            ..Default::default()
+            provider_status: record.provider_status.clone(),
+            log_tail: record.log_tail.clone(),
+            has_failed: record.has_failed,
         };
         let mut launches: Vec<v1::LaunchSummary> = self.state.launches().map(summarize).collect();
         launches.sort_by_key(|launch| Reverse(launch.requested_ms));
+        let metrics = context.metrics.fleet();
+        metrics.desired_workers.set(desired as i64);
+        for state in LAUNCH_STATES {
+            metrics.launches.with_label(state).set(launches.iter().filter(|launch| launch.state == *state).count() as i64);
+        }
+
+        // A machine that cannot be terminated costs money, so that is shown even beside another problem.
+        let (problem, failed_id) = self.state.find_problem().unwrap_or_default();
+        let failed_launch = launches.iter().find(|launch| Some(&launch.id) == failed_id).cloned();
         let is_terminating = self.state.launches().any(|(_, record)| record.state == LaunchState::Terminating);
-        let problem = self.state.problem().or(self.termination_error.as_deref().filter(|_| is_terminating));
+        let problem = join_clauses(&[
+            problem,
+            failed_launch.as_ref().map_or("", |launch| launch.provider_status.as_str()),
+            self.termination_error.as_deref().filter(|_| is_terminating).unwrap_or_default(),
+        ]);
+
         let file = &self.template.options.file;
         let mut status = context.fleet.lock();
+        status.outdated_launches =
+            launches.iter().map(|launch| &launch.id).filter(|id| self.state.is_outdated(id)).cloned().collect();
+        status.unsuitable_jobs.clone_from(&self.unsuitable_jobs);
         status.launches = launches;
         status.autoscaler = Some(v1::AutoscalerStatus {
             provider: file.provider.name().to_owned(),
@@ -251,7 +322,10 @@ impl FleetAutoscaler {
             max_workers: file.workers.max,
             desired_workers: desired as u32,
             starting_workers: self.state.count_up_to(LaunchState::Starting) as u32,
-            problem: problem.unwrap_or_default().to_owned(),
+            problem,
+            outdated_workers: self.state.billable_launches().filter(|(id, _)| self.state.is_outdated(id)).count() as u32,
+            failed_launch,
+            launch_failures: self.launch_failures,
             ..Default::default()
         });
     }
@@ -281,7 +355,20 @@ fn announce_launches(context: &CoordinatorContext, commands: &[AutoscaleCommand]
     }
 }
 
-/// Limits a provider's message to one short line.
-fn shorten(message: impl ToString) -> String {
-    message.to_string().chars().take(MAX_MESSAGE_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect()
+/// Reports a published launch as failed, in the metrics, the process log and the logs of the running jobs.
+fn announce_failure(context: &CoordinatorContext, id: &str, workloads: &[ActiveWorkload]) {
+    context.metrics.fleet().launch_failures.inc();
+    let Some(launch) = context.fleet.lock().launches.iter().find(|launch| launch.id == id).cloned() else { return };
+    let reason = join_clauses(&[launch.end_reason.as_str(), launch.provider_status.as_str()]);
+    // A launch without a machine was logged with the provider's error.
+    if !launch.machine.is_empty() {
+        warn!(code = %DiagnosticCode::ProviderFailed, launch = id, reason, output = launch.log_tail, "a launch has failed");
+    }
+    for job in workloads.iter().filter_map(|workload| workload.job.as_ref()) {
+        send_note(context, job, format!("launch {id} failed: {reason}{}", quote_log(&launch)));
+    }
+}
+
+fn join_clauses(clauses: &[&str]) -> String {
+    Vec::from_iter(clauses.iter().copied().filter(|clause| !clause.is_empty())).join("; ")
 }

@@ -59,6 +59,14 @@ impl UsageMeter {
         workloads: &mut [ActiveWorkload],
         now: Millis,
     ) {
+        // A query in a pager pays for the launched workers that run only because of it.
+        let launched_workers = workers.iter().filter(|worker| launched.contains_key(&worker.name));
+        let mut unused: BTreeSet<WorkerId> = launched_workers.map(|worker| WorkerId(worker.worker)).collect();
+        unused.retain(|worker| !workloads.iter().any(|workload| workload.workers.contains(worker)));
+        for workload in workloads.iter_mut().filter(|workload| workload.waits_for_client) {
+            workload.workers.extend(workload.pinned.intersection(&unused));
+        }
+
         let mut machines = Vec::new();
         for worker in workers {
             let fixed = MeteredMachine { worker: None, since: Millis(worker.joined_ms), price_per_hour: self.worker_price };

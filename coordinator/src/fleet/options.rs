@@ -12,11 +12,15 @@ use sheaf_runtime::connect::ClusterCredentials;
 use sheaf_runtime::pki::{CertificateAuthority, EnrollmentOptions, JOIN_TOKEN_VARIABLE, MAX_TTL, PkiError};
 use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
 
+use super::provider_text::redact_join_tokens;
+
 /// The settings for accounting and autoscaling.
 #[derive(Debug, Clone, Default)]
 pub struct FleetOptions {
     /// The price per hour of a worker that was not launched by the autoscaler.
     pub worker_price: Option<f64>,
+    /// Whether a spent budget also stops the running work of its namespace.
+    pub has_hard_budgets: bool,
     /// The autoscaler. Without one, the cluster has a fixed size.
     pub autoscale: Option<AutoscaleOptions>,
 }
@@ -37,6 +41,8 @@ pub struct AutoscaleOptions {
     pub provider: Arc<dyn WorkerProvider>,
     /// The locations that the workers may read and write.
     pub allowed_locations: Vec<String>,
+    /// The hash of the workers' settings and version.
+    pub revision: String,
 }
 
 impl AutoscaleOptions {
@@ -81,6 +87,14 @@ impl LaunchTemplate {
         };
         let join = options.file.join.clone().unwrap_or_else(|| listen.to_string());
         Ok(Self { options, join, credentials })
+    }
+
+    /// Hides a worker's credentials, which a script with `set -x` prints.
+    pub(super) fn redact(&self, text: &str) -> String {
+        match &self.credentials {
+            CredentialSource::Secret(secret) => text.replace(secret.expose(), "[redacted]"),
+            CredentialSource::Authority(_) => redact_join_tokens(text),
+        }
     }
 
     /// Returns the request for one machine. With TLS, it has a join token that expires with the join timeout.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sheaf_cluster::WorkerRequirement;
 use sheaf_cluster::autoscale::{ParallelismLimit, WorkloadDemand};
 use sheaf_cluster::id::{JobId, Millis, WorkerId};
 use sheaf_query::{QueryWorker, StageState};
@@ -12,10 +13,10 @@ use crate::program_usage::ProgramAction;
 use crate::query_registry::QueryActivity;
 use crate::tenancy::resolve_namespace;
 
-/// A job or an ad-hoc query during one sample interval.
+/// A job, an ad-hoc query or a preview during one sample interval.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ActiveWorkload {
-    /// The job, or `None` for an ad-hoc query.
+    /// The job, or `None` for an ad-hoc query or a preview.
     pub job: Option<JobId>,
     pub namespace: String,
     pub origin: Option<ProgramAction>,
@@ -24,12 +25,16 @@ pub(super) struct ActiveWorkload {
     /// The workers that run its query tasks, or have the only copy of its shuffle data.
     pub pinned: BTreeSet<WorkerId>,
     pub demand: WorkloadDemand,
+    pub unmet_requirement: Option<WorkerRequirement>,
+    /// Whether it keeps its pinned workers for a client that is not reading.
+    pub waits_for_client: bool,
 }
 
 impl ActiveWorkload {
     /// Adds the tasks that a query has run after `since`, and those that it has yet to run.
     fn add_query(&mut self, query: &QueryActivity, since: Millis) {
         let parse_worker = |executor: &String| QueryWorker::parse_worker_id(executor).map(WorkerId);
+        self.waits_for_client = query.waits_for_client;
         let mut used_ms = 0;
         let mut remaining_ms = 0;
         for stage in &query.progress.stages {
@@ -80,7 +85,8 @@ impl WorkloadTracker {
                 known.demand.parallelism = limit;
             }
             known.demand.successors = job_load.successors;
-            known.demand.lacks_capable_worker = job_load.lacks_capable_worker;
+            known.demand.lacks_capable_worker = job_load.unmet_requirement.is_some();
+            known.unmet_requirement.clone_from(&job_load.unmet_requirement);
             jobs.insert(job.clone(), ActiveWorkload { workers: job_load.workers.clone(), ..known.clone() });
         }
         let mut workloads = Vec::new();
@@ -93,6 +99,9 @@ impl WorkloadTracker {
                 workload.add_query(&query, since);
                 workloads.push(workload);
             }
+        }
+        for (namespace, worker) in context.fleet.poll_previews() {
+            workloads.push(ActiveWorkload { namespace, workers: BTreeSet::from([worker]), ..ActiveWorkload::default() });
         }
         workloads.extend(jobs.into_values());
         workloads

@@ -275,7 +275,7 @@ async fn start_leading(
     log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the Raft log")?;
     let epoch = log.read(|jobs| jobs.0.term.0).await?;
     let pool = options.fleet.autoscale.as_ref().map(|autoscale| &autoscale.file.workers);
-    let (fleet, fleet_inbox) = FleetHandle::new(pool.map(|pool| pool.join_timeout), options.fleet.has_price());
+    let (fleet, fleet_inbox) = FleetHandle::new(pool, options.fleet.has_price(), options.fleet.has_hard_budgets);
     let schema_pool = Arc::new(SchemaPool::new(metrics.schemas(), fleet.clone()));
     let stores = fence_stores(stores, log.leadership());
     let execution = ExecutionContext {

@@ -25,7 +25,7 @@ use crate::context::CoordinatorContext;
 use crate::submit::validation_errors_to_proto;
 use crate::tenancy::{self, serve_in_namespace};
 use crate::validate::{ValidatedJobPlan, ValidationSources, plan_job, user_code};
-use crate::wire::{internal_status, parse_json, request_status, to_json};
+use crate::wire::{internal_status, parse_json, quota_status, request_status, to_json};
 
 /// Implements [`DataService`].
 pub struct DataServiceImpl {
@@ -42,6 +42,8 @@ impl DataService for DataServiceImpl {
     async fn plan_job(&self, request: Request<v1::PlanJobRequest>) -> Result<Response<v1::PlanJobResponse>, Status> {
         let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
         serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
+            // Planning can launch a worker to infer a schema.
+            tenancy::check_spending(&context).await.map_err(quota_status)?;
             match plan_request(&context, JobRequest::Run { job: parse_json(&request.job, "job")? }).await {
                 Ok(plan) => Ok(v1::PlanJobResponse { plan: to_json(&plan)?, errors: Vec::new() }),
                 Err(error) if error.kind == ExecutionErrorKind::Internal => Err(internal_status(error)),
@@ -56,6 +58,7 @@ impl DataService for DataServiceImpl {
         let namespace = tenancy::resolve_namespace(&namespace);
         serve_in_namespace(&self.context, &caller, namespace, Editor, |context| async move {
             parse_json::<serde::de::IgnoredAny>(&request, "request")?;
+            tenancy::check_spending(&context).await.map_err(quota_status)?;
             let (allowed_locations, access_hint) =
                 (context.execution.stores.list_allowed_locations(), context.execution.stores.remedy().to_owned());
             let python_namespace =
@@ -69,7 +72,11 @@ impl DataService for DataServiceImpl {
                 connections,
                 python_namespace,
             };
-            let report = self.workers.run_inspection(to_json(&task)?.into(), task.python_namespace.as_deref()).await?;
+            let inspection = self.workers.run_inspection(to_json(&task)?.into(), namespace, task.python_namespace.as_deref());
+            let report = tokio::select! {
+                report = inspection => report?,
+                status = tenancy::wait_for_hard_limit(&context) => return Err(status),
+            };
             Ok(v1::InspectDataResponse { report })
         })
         .await

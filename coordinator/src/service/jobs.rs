@@ -321,7 +321,7 @@ impl JobServiceImpl {
             queued_jobs,
             running_jobs,
             store: self.context.store_root.clone(),
-            autoscaler: self.context.fleet.lock().autoscaler.clone(),
+            autoscaler: self.context.fleet.describe_autoscaler(tenancy::can_view_all(&caller)),
         }))
     }
 
@@ -331,9 +331,10 @@ impl JobServiceImpl {
     ) -> Result<Response<v1::DrainWorkerResponse>, Status> {
         Caller::from_request(&request)?.require_cluster_admin()?;
         let worker = request.into_inner().worker;
-        if !list_workers(&self.context).await?.iter().any(|summary| summary.worker == worker) {
+        let Some(summary) = list_workers(&self.context).await?.into_iter().find(|summary| summary.worker == worker) else {
             return Err(Status::not_found(format!("worker {worker} not found")));
-        }
+        };
+        self.context.fleet.lock().drained_workers.push(summary.name);
         self.context.events.send(LoopInput::Event(SchedulerEvent::DrainRequested { worker: WorkerId(worker) }));
         Ok(Response::new(v1::DrainWorkerResponse {}))
     }

@@ -110,7 +110,7 @@ impl QueryService for QueryServiceImpl {
         let info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
         let query = DecodedQuery::decode(request.into_inner(), caller.name(), &self.statement_locks)?;
         let limit = self.context.serve_as_leader(tenancy::find_settings(&context)).await?.query_limit();
-        self.context.serve_as_leader(async { tenancy::check_budget(&context).await.map_err(quota_status) }).await?;
+        self.context.serve_as_leader(async { tenancy::check_spending(&context).await.map_err(quota_status) }).await?;
         let ticket = self.slots.admit(context.namespace().unwrap_or_default(), limit)?;
         let (responses, stream) = mpsc::channel(RESPONSE_BUFFER);
         let registration = self.context.query_registry.register(QueryOwner::AdHoc(info));
@@ -202,6 +202,7 @@ async fn serve_query(context: CoordinatorContext, caller: Caller, query: Decoded
         () = responses.closed() => return extracts.remove(&context.execution.stores).await,
         () = context.closing.cancelled() => Err(context.step_down_status()),
         status = caller.revoked() => Err(status),
+        status = tenancy::wait_for_hard_limit(&context) => Err(status),
         () = registration.cancel.cancelled() => {
             Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel`, in `sheaf top` or in the web UI", registration.id)))
         }

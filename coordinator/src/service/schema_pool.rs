@@ -174,8 +174,13 @@ impl SchemaPool {
     /// Runs an inspection task on a worker and returns its report. If that worker is lost, another one takes over.
     ///
     /// The coordinator does not parse the task, so it prefers the workers that could run the code of `python_namespace`.
-    pub(crate) async fn run_inspection(&self, task: Bytes, python_namespace: Option<&str>) -> Result<Bytes, Status> {
-        self.run_subprocess(INSPECTION_TASK_KIND, task, python_namespace, STARTUP_TIMEOUT).await
+    pub(crate) async fn run_inspection(
+        &self,
+        task: Bytes,
+        namespace: &str,
+        python_namespace: Option<&str>,
+    ) -> Result<Bytes, Status> {
+        self.run_subprocess(INSPECTION_TASK_KIND, task, Some(namespace), python_namespace, STARTUP_TIMEOUT).await
     }
 
     /// Runs a task in a subprocess of a worker. Fails if there is no worker for longer than `timeout`.
@@ -183,6 +188,7 @@ impl SchemaPool {
         &self,
         kind: &str,
         task: Bytes,
+        charged_namespace: Option<&str>,
         python_namespace: Option<&str>,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
@@ -205,6 +211,8 @@ impl SchemaPool {
                     "this command needs a worker of the coordinator's release, but none is connected; see `sheaf cluster status`",
                 )
             })?;
+            let worker = self.lock().workers.get(&attempt.worker).map(|worker| worker.scheduler_id);
+            let _meter = charged_namespace.zip(worker).map(|(namespace, worker)| self.fleet.meter_preview(namespace, worker));
             if let Ok(result) = (&mut attempt.result).await {
                 return result
                     .error
@@ -312,7 +320,7 @@ impl SchemaWorkers for SchemaPool {
 
     async fn run_on_worker(&self, kind: &'static str, task: Bytes, is_job: bool) -> Result<Bytes, String> {
         let timeout = if is_job { Duration::MAX } else { STARTUP_TIMEOUT };
-        self.run_subprocess(kind, task, None, timeout).await.map_err(|status| status.message().to_owned())
+        self.run_subprocess(kind, task, None, None, timeout).await.map_err(|status| status.message().to_owned())
     }
 
     async fn count_slots(&self) -> usize {

@@ -1,7 +1,8 @@
 //! Resource quotas of created namespaces. The scheduler limits their running jobs, submission their queued jobs, and the
-//! services their queries and uploads. A budget stops all new jobs and queries.
+//! services their queries and uploads. A budget stops all new jobs, queries and previews.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use sheaf_cluster::SchedulerEvent;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
@@ -13,8 +14,11 @@ use crate::access::{self, NamespaceSettings};
 use crate::clock::now;
 use crate::context::{CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
-use crate::fleet_status::{format_month, namespace_account};
+use crate::fleet_status::format_month;
 use crate::wire::internal_status;
+
+/// The time between two checks of the budgets of running work.
+pub const SPENDING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the current quotas to the scheduler. It is called at the start of a term and after every change of a namespace.
 pub async fn apply_quotas(context: &CoordinatorContext) -> Result<(), ExecutionError> {
@@ -50,17 +54,45 @@ pub async fn check_budget(context: &CoordinatorContext) -> Result<(), ExecutionE
     let Some(namespace) = context.namespace() else { return Ok(()) };
     let settings = access::find_namespace(context.unscoped(), namespace).await?;
     let Some(budget) = settings.and_then(|settings| settings.monthly_budget) else { return Ok(()) };
-    let month = format_month(now());
-    let spent = context.fleet.find_usage(&namespace_account(&month, namespace)).and_then(|usage| usage.cost).unwrap_or(0.0);
+    refuse(describe_spent_budget(context, namespace, budget))
+}
+
+/// Fails if the cluster has reached its spending limit, or the namespace of a scoped context its budget.
+pub async fn check_spending(context: &CoordinatorContext) -> Result<(), ExecutionError> {
+    refuse(context.fleet.describe_spending_limit())?;
+    check_budget(context).await
+}
+
+fn refuse(refusal: Option<String>) -> Result<(), ExecutionError> {
+    refusal.map_or(Ok(()), |message| Err(ExecutionError::new(ExecutionErrorKind::Job, message)))
+}
+
+/// Returns the refusal of a namespace's work, if it has spent its budget.
+pub fn describe_spent_budget(context: &CoordinatorContext, namespace: &str, budget: f64) -> Option<String> {
+    let spent = context.fleet.find_monthly_cost(namespace);
     let problem = match (context.fleet.has_price, spent < budget) {
-        (true, true) => return Ok(()),
-        (true, false) => format!("has spent {spent:.4} of its budget of {budget} for {month}"),
+        (true, true) => return None,
+        (true, false) => format!("has spent {spent:.4} of its budget of {budget} for {}", format_month(now())),
         (false, _) => "has a budget, but the coordinator was started without a price for its workers".to_owned(),
     };
-    let message = format!(
+    Some(format!(
         "namespace {namespace} {problem}; ask a cluster administrator to change --monthly-budget with `sheaf namespaces update`"
-    );
-    Err(ExecutionError::new(ExecutionErrorKind::Job, message))
+    ))
+}
+
+/// Waits until the spending limit or a hard budget ends a running query or preview, and returns its error.
+pub async fn wait_for_hard_limit(context: &CoordinatorContext) -> Status {
+    loop {
+        tokio::time::sleep(SPENDING_CHECK_INTERVAL).await;
+        let result = match context.fleet.has_hard_budgets {
+            true => check_spending(context).await,
+            false => refuse(context.fleet.describe_spending_limit()),
+        };
+        // The settings cannot be read while the term is ending, which the caller reports itself.
+        if let Some(error) = result.err().filter(|error| error.kind != ExecutionErrorKind::Internal) {
+            return Status::resource_exhausted(error.message);
+        }
+    }
 }
 
 /// Returns the settings of the namespace of a scoped context, and the defaults for the cluster-wide one.

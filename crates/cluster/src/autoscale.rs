@@ -3,16 +3,21 @@
 //! The leader calls [`AutoscalerStateMachine::decide`] periodically, writes the changed launch records to the Raft log,
 //! and only then executes the commands. Every machine therefore has a record before it exists. A record ends only when
 //! the provider no longer lists its machine, so neither a failover nor a lost reply leaks one or exceeds the maximum.
+//!
+//! A launch ID begins with the *revision* of the worker's settings and version. Machines of other revisions are replaced.
 
+mod backoff;
 mod demand;
+mod diagnosis;
 mod launch;
 mod reconcile;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use self::backoff::LaunchBackoff;
 pub use self::demand::{CPU_SECONDS_PER_ROW, PYTHON_CPU_SECONDS_PER_ROW, ParallelismLimit, WorkerSize, WorkloadDemand};
 pub use self::launch::{LaunchOutcome, LaunchRecord, LaunchState};
-use self::reconcile::{LaunchBackoff, TrackedLaunch};
+use self::reconcile::TrackedLaunch;
 use crate::id::{Millis, WorkerId};
 
 /// The time without a leader after which a launched worker exits.
@@ -32,6 +37,9 @@ const MAX_ENDED_LAUNCHES: usize = 200;
 
 /// The time between two listings while there are no machines.
 const IDLE_LIST_INTERVAL: Millis = Millis(60_000);
+
+/// The time that workers get to drain when the autoscaler is suspended.
+const SUSPENSION_GRACE: Millis = Millis(15_000);
 
 /// The settings of the autoscaler.
 #[derive(Debug, Clone, Copy)]
@@ -82,6 +90,8 @@ pub enum AutoscaleCommand {
     Terminate(String),
     /// Lists the machines, and reports to [`AutoscalerStateMachine::record_listing`].
     List,
+    /// Fetches the status and the log of a machine, and reports to [`AutoscalerStateMachine::record_diagnosis`].
+    Diagnose(String),
 }
 
 /// The result of one decision.
@@ -93,12 +103,15 @@ pub struct AutoscaleDecision {
     pub commands: Vec<AutoscaleCommand>,
     /// The number of launched workers that the current work needs.
     pub desired: usize,
+    /// The launches that have newly failed.
+    pub failures: Vec<String>,
 }
 
 /// The autoscaler of one leader.
 #[derive(Debug)]
 pub struct AutoscalerStateMachine {
     policy: AutoscalePolicy,
+    revision: String,
     id_prefix: String,
     last_number: u64,
     launches: BTreeMap<String, TrackedLaunch>,
@@ -109,16 +122,25 @@ pub struct AutoscalerStateMachine {
     is_listing: bool,
     /// The outcome of the last listing. Nothing is launched unless it succeeded.
     last_listing: Option<Result<(), String>>,
+    /// The time from which no machine may run, and the reason.
+    suspension: Option<(Millis, String)>,
 }
 
 impl AutoscalerStateMachine {
-    /// Takes over the launches of earlier leaders. No other leader may use the same `id_prefix`.
-    pub fn new(policy: AutoscalePolicy, id_prefix: String, records: BTreeMap<String, LaunchRecord>, now: Millis) -> Self {
+    /// Takes over the launches of earlier leaders. No other leader may use the same `leader_id`.
+    pub fn new(
+        policy: AutoscalePolicy,
+        revision: &str,
+        leader_id: &str,
+        records: BTreeMap<String, LaunchRecord>,
+        now: Millis,
+    ) -> Self {
         // Resumed jobs need a moment to show their demand, so the inherited workers count as needed now.
         let inherited = records.values().filter(|record| record.state <= LaunchState::Running).count();
         Self {
             policy,
-            id_prefix,
+            revision: revision.to_owned(),
+            id_prefix: format!("{revision}{leader_id}"),
             last_number: 0,
             launches: records.into_iter().map(|(id, record)| (id, TrackedLaunch::inherit(record, &policy, now))).collect(),
             recent_sizes: VecDeque::from([(now, inherited.min(policy.max))]),
@@ -126,6 +148,7 @@ impl AutoscalerStateMachine {
             list_requested: None,
             is_listing: false,
             last_listing: None,
+            suspension: None,
         }
     }
 
@@ -144,11 +167,39 @@ impl AutoscalerStateMachine {
         self.launches().filter(|(_, record)| record.state <= state).count()
     }
 
+    /// Returns whether a launch has other settings or another version than the launches of this leader.
+    pub fn is_outdated(&self, id: &str) -> bool {
+        !id.starts_with(&self.revision)
+    }
+
+    /// Returns whether the last machine has failed before its worker joined.
+    pub fn are_machines_failing(&self) -> bool {
+        self.backoff.is_probing
+    }
+
+    /// Stops all machines and launches none, for the given reason, or ends that for `None`.
+    pub fn suspend(&mut self, reason: Option<String>, now: Millis) {
+        let since = self.suspension.as_ref().map_or(now, |(since, _)| *since);
+        self.suspension = reason.map(|reason| (since, reason));
+    }
+
     /// Returns the reason why launches are failing or suspended.
     pub fn problem(&self) -> Option<&str> {
-        match &self.last_listing {
-            Some(Err(error)) => Some(error.as_str()),
-            _ => self.backoff.problem.as_deref().or_else(|| self.describe_reserved_places()),
+        self.find_problem().map(|(problem, _)| problem)
+    }
+
+    /// Returns that reason, with the ID of the failed or stuck launch that it is about.
+    pub fn find_problem(&self) -> Option<(&str, Option<&String>)> {
+        if let Some((_, reason)) = &self.suspension {
+            Some((reason.as_str(), None))
+        } else if let Some(Err(error)) = &self.last_listing {
+            Some((error.as_str(), None))
+        } else if let Some(id) = self.find_stuck_launch() {
+            Some(("the worker has not joined yet", Some(id)))
+        } else if let Some((id, problem)) = &self.backoff.failure {
+            Some((problem.as_str(), Some(id)))
+        } else {
+            self.describe_reserved_places().map(|problem| (problem, None))
         }
     }
 
@@ -161,21 +212,49 @@ impl AutoscalerStateMachine {
     /// Advances the launches, and moves their number toward the demand.
     pub fn decide(&mut self, workers: &[ObservedWorker], workloads: &[WorkloadDemand], now: Millis) -> AutoscaleDecision {
         let by_name: BTreeMap<&str, &ObservedWorker> = workers.iter().map(|worker| (worker.name.as_str(), worker)).collect();
-        for (id, launch) in &mut self.launches {
-            launch.advance(by_name.get(id.as_str()).copied(), &self.policy, &mut self.backoff, now);
-        }
-        let (desired, reason) = match self.count_needed(workers, workloads) {
+        self.advance_launches(&by_name, now);
+        let (desired, reason) = match self.count_affordable(workers, workloads) {
+            _ if self.suspension.is_some() => (0, ""),
             (count, reason) if count > self.policy.min => (count, reason),
             _ => (self.policy.min, "the cluster is below its minimum size"),
         };
         let retained = self.update_recent_maximum(desired, now);
         self.scale_down(retained, &by_name);
         let mut commands = self.scale_up(desired, reason, now);
+        commands.extend(self.request_diagnoses(now));
         for (id, launch) in &mut self.launches {
             commands.extend(launch.request_stop(id, by_name.get(id.as_str()).copied(), now));
         }
         commands.extend(self.request_listing(desired, now));
-        AutoscaleDecision { changes: self.take_changes(), commands, desired }
+        AutoscaleDecision { changes: self.take_changes(), commands, desired, failures: self.take_failures(now) }
+    }
+
+    fn advance_launches(&mut self, workers: &BTreeMap<&str, &ObservedWorker>, now: Millis) {
+        let is_waiting = self.count_up_to(LaunchState::Starting) > 0;
+        for (id, launch) in &mut self.launches {
+            let worker = workers.get(id.as_str()).copied();
+            if !id.starts_with(&self.revision) {
+                launch.retire(worker.is_some(), "its settings or its version were outdated");
+            }
+            if let Some((since, reason)) = &self.suspension {
+                launch.retire(worker.is_some(), reason);
+                if launch.record.state == LaunchState::Draining && now.since(*since) >= SUSPENSION_GRACE {
+                    launch.record.stop(LaunchState::Terminating, reason);
+                }
+            }
+            launch.advance(id, worker, &self.policy, &mut self.backoff, now);
+        }
+        if !is_waiting {
+            self.backoff.expire(now);
+        }
+    }
+
+    /// Like [`Self::count_needed`], but work beyond its budget only keeps the present workers, or gets one to finish on.
+    fn count_affordable(&self, workers: &[ObservedWorker], workloads: &[WorkloadDemand]) -> (usize, &'static str) {
+        let (needed, reason) = self.count_needed(workers, workloads);
+        let funded: Vec<WorkloadDemand> = workloads.iter().copied().filter(|workload| !workload.is_over_budget).collect();
+        let limit = self.count_needed(workers, &funded).0.max(self.count_up_to(LaunchState::Running)).max(1);
+        (needed.min(limit), reason)
     }
 
     /// Returns whether a job that has `waited` should begin. A step is divided among the workers that are present when it
@@ -192,7 +271,8 @@ impl AutoscalerStateMachine {
     fn count_needed(&self, workers: &[ObservedWorker], workloads: &[WorkloadDemand]) -> (usize, &'static str) {
         let is_fixed = |worker: &&ObservedWorker| !worker.is_draining && !self.launches.contains_key(&worker.name);
         let fixed: Vec<WorkerSize> = workers.iter().filter(is_fixed).map(|worker| worker.size).collect();
-        let last_size = self.launches().max_by_key(|(_, record)| record.joined).and_then(|(_, record)| record.size);
+        let current = self.launches().filter(|(id, _)| !self.is_outdated(id));
+        let last_size = current.max_by_key(|(_, record)| record.joined).and_then(|(_, record)| record.size);
         let (count, reason) =
             demand::count_needed_workers(workloads, self.policy.size.or(last_size), &fixed, self.policy.boot_time);
         (count.min(self.policy.max), reason)
@@ -217,7 +297,10 @@ impl AutoscalerStateMachine {
             }
         }
         candidates.sort_by_key(|(load, record)| (record.state, *load));
-        for (_, record) in candidates.into_iter().take(surplus) {
+        for (load, record) in candidates.into_iter().take(surplus) {
+            if load.is_some() {
+                self.backoff.record_health(record);
+            }
             let state = if record.state == LaunchState::Starting { LaunchState::Terminating } else { LaunchState::Draining };
             record.stop(state, "it was no longer needed");
         }
@@ -232,7 +315,7 @@ impl AutoscalerStateMachine {
             .saturating_sub(self.count_up_to(LaunchState::Running))
             .min(self.policy.max.saturating_sub(self.count_up_to(LaunchState::Terminating)))
             .min(MAX_CONCURRENT_LAUNCHES.saturating_sub(unanswered))
-            .min(self.backoff.count_allowed(self.count_up_to(LaunchState::Starting), now));
+            .min(self.backoff.count_allowed(self.launches().map(|(_, record)| record), now));
         let mut commands = Vec::new();
         for _ in 0..count {
             self.last_number += 1;

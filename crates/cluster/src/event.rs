@@ -73,6 +73,13 @@ pub enum SchedulerEvent {
         /// The job.
         job: JobId,
     },
+    /// The job's namespace has spent a hard budget, so the job fails.
+    BudgetSpent {
+        /// The job.
+        job: JobId,
+        /// The error message for the user.
+        message: String,
+    },
     /// The job's end was committed to the log: its driver finished or failed, or a `FailJob` or `CancelJob` was
     /// executed.
     JobEnded {

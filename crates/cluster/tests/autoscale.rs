@@ -19,6 +19,7 @@ fn check_faults(seed: u64) {
         late_machine: 0.1,
         no_capacity: 0.1,
         broken_machine: 0.05,
+        worker_lifetime: None,
         leader_crash: 0.02,
     };
     for workers in [80, 3, 80] {
@@ -125,6 +126,95 @@ fn machines_that_a_restored_log_lacks_are_adopted() {
     assert_eq!(cloud.launch_calls, 20);
     cloud.run(400, &[]);
     assert!(cloud.machines.is_empty());
+}
+
+#[test]
+fn outdated_workers_are_replaced_within_the_maximum_even_without_records() {
+    for is_restored in [false, true] {
+        let mut cloud = SimulatedCloud::new(POLICY, 0);
+        cloud.run(200, &work_for(20));
+        if is_restored {
+            cloud.log.clear();
+        }
+        cloud.revision = "b";
+        cloud.fail_over();
+        cloud.run(400, &work_for(20));
+        assert!(cloud.machines.keys().all(|id| id.starts_with('b')));
+        assert_eq!((cloud.workers().len(), cloud.launch_calls, cloud.failures.len()), (20, 40, 0));
+    }
+}
+
+#[test]
+fn changes_and_rollbacks_during_faults_converge() {
+    for seed in 0..3 {
+        let mut cloud = SimulatedCloud::new(AutoscalePolicy { size: Some(SIZE), ..POLICY }, seed);
+        cloud.faults =
+            CloudFaults { throttling: 0.2, lost_reply: 0.2, late_machine: 0.1, leader_crash: 0.02, ..CloudFaults::default() };
+        for revision in ["a", "b", "a", "c"] {
+            cloud.revision = revision;
+            cloud.fail_over();
+            cloud.run(150, &work_for(20));
+        }
+        cloud.faults = CloudFaults::default();
+        cloud.run(1_500, &work_for(20));
+        assert_eq!(cloud.workers().iter().filter(|worker| worker.name.starts_with('c')).count(), 20, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_crash_loop_backs_off_until_a_worker_stays_up() {
+    let mut cloud = SimulatedCloud::new(AutoscalePolicy { size: Some(SIZE), ..POLICY }, 0);
+    cloud.faults.worker_lifetime = Some(Millis(10_000));
+    cloud.run(3_600, &work_for(20));
+    let calls = cloud.launch_calls;
+    cloud.run(3_600, &work_for(20));
+    // Each attempt takes a pause of 300 s, a boot of 60 s, and up to 40 s until its loss is seen.
+    assert!((8..=10).contains(&(cloud.launch_calls - calls)), "{calls} and {}", cloud.launch_calls);
+    assert!(cloud.leader.problem().is_some_and(|problem| problem.contains("times in a row")));
+    cloud.faults.worker_lifetime = None;
+    cloud.run(700, &work_for(20));
+    assert_eq!((cloud.workers().len(), cloud.leader.problem()), (20, None));
+    assert_eq!(cloud.failures.len() as u64, cloud.launch_calls - 20);
+}
+
+#[test]
+fn a_stuck_machine_is_diagnosed_while_it_starts_and_before_it_is_terminated() {
+    let mut cloud = SimulatedCloud::new(POLICY, 0);
+    cloud.faults.broken_machine = 1.0;
+    cloud.run(60, &work_for(1));
+    let id = cloud.leader.find_problem().and_then(|(_, id)| id).expect("the launch is stuck").clone();
+    assert_eq!((cloud.log[&id].provider_status.as_str(), cloud.log[&id].has_failed), ("bad image", false));
+    cloud.faults.broken_machine = 0.0;
+    cloud.run(800, &work_for(1));
+    let record = &cloud.log[&id];
+    let read_at = Millis(record.log_tail.parse().expect("the log is the time at which it was read"));
+    assert!(record.state == LaunchState::Ended && read_at.since(record.requested) > POLICY.join_timeout);
+    assert_eq!(cloud.log.values().filter(|record| !record.log_tail.is_empty()).count(), 1);
+    assert_eq!(cloud.failures, [id]);
+}
+
+#[test]
+fn a_suspension_stops_pinned_workers_and_overrides_the_minimum() {
+    let mut cloud = SimulatedCloud::new(AutoscalePolicy { min: 2, ..POLICY }, 0);
+    cloud.run(200, &work_for(4));
+    cloud.machines.values_mut().for_each(|machine| machine.worker.is_pinned = true);
+    cloud.leader.suspend(Some("spent".to_owned()), cloud.now);
+    cloud.run(60, &work_for(8));
+    assert_eq!((cloud.machines.len(), cloud.launch_calls, cloud.leader.problem()), (0, 4, Some("spent")));
+    cloud.leader.suspend(None, cloud.now);
+    cloud.run(200, &work_for(8));
+    assert_eq!((cloud.workers().len(), cloud.failures.len()), (8, 0));
+}
+
+#[test]
+fn the_cluster_does_not_grow_for_work_beyond_its_budget() {
+    let mut cloud = SimulatedCloud::new(POLICY, 0);
+    cloud.run(200, &work_for(3));
+    let unfunded = WorkloadDemand { is_over_budget: true, ..work_for(20)[0] };
+    cloud.run(600, &[unfunded]);
+    assert_eq!((cloud.workers().len(), cloud.launch_calls), (3, 3));
+    cloud.run(200, &[unfunded, work_for(5)[0]]);
+    assert_eq!(cloud.workers().len(), 5);
 }
 
 const DAY_SECONDS: f64 = 86_400.0;

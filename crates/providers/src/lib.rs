@@ -14,6 +14,7 @@ mod local;
 mod process;
 mod provider;
 mod registry;
+mod revision;
 
 pub use deploy::{ClusterHome, ManagedCluster};
 pub use error::ProviderError;

@@ -11,7 +11,7 @@ use super::summary::JobSummarizer;
 use crate::access::{self, Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::fleet_status::{format_month, idle_account, job_account, namespace_account, usage_to_proto};
+use crate::fleet_status::{format_month, hide_private_log, idle_account, job_account, namespace_account, usage_to_proto};
 use crate::program_usage::group_actions;
 use crate::replicated_state::ReplicatedJobs;
 use crate::tenancy;
@@ -21,11 +21,16 @@ pub async fn get_history(
     context: &CoordinatorContext,
     request: Request<v1::GetClusterHistoryRequest>,
 ) -> Result<Response<v1::GetClusterHistoryResponse>, Status> {
-    tenancy::require_any_role(&Caller::from_request(&request)?)?;
+    let caller = Caller::from_request(&request)?;
+    tenancy::require_any_role(&caller)?;
     let status = context.fleet.lock();
+    let mut launches = status.launches.clone();
+    if !tenancy::can_view_all(&caller) {
+        launches.iter_mut().for_each(hide_private_log);
+    }
     Ok(Response::new(v1::GetClusterHistoryResponse {
         samples: status.samples.clone().into(),
-        launches: status.launches.clone(),
+        launches,
         departures: status.departures.clone().into(),
     }))
 }

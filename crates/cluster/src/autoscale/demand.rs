@@ -68,6 +68,8 @@ pub struct WorkloadDemand {
     pub memory_bytes: u64,
     /// Whether no connected worker can run it.
     pub lacks_capable_worker: bool,
+    /// Whether its namespace has spent its budget. It may finish, but the cluster does not grow for it.
+    pub is_over_budget: bool,
 }
 
 impl WorkloadDemand {

@@ -64,6 +64,15 @@ pub struct LaunchRecord {
     pub joined: Option<Millis>,
     /// When the machine was known to be gone.
     pub ended: Option<Millis>,
+    /// Whether it was refused, or its worker did not join or stopped soon afterwards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
+    /// The provider's reason why the machine is stuck or has stopped, or empty.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub provider_status: String,
+    /// The last lines of the output of a machine that is stuck, has failed or was lost.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub log_tail: String,
 }
 
 impl LaunchRecord {

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use super::backoff::{HEALTHY_PERIOD, LaunchBackoff};
+use super::diagnosis::DiagnosisProgress;
 use super::launch::{LaunchOutcome, LaunchRecord, LaunchState};
 use super::{AutoscaleCommand, AutoscalePolicy, AutoscalerStateMachine, ObservedWorker};
 use crate::id::Millis;
@@ -13,45 +15,12 @@ use crate::id::Millis;
 /// The time that a disconnected worker has to rejoin or, after a drain, to finish its query tasks and exit.
 const DISCONNECT_GRACE: Millis = Millis(60_000);
 
-/// The least time that a new machine gets to appear in listings. It gets the boot time if that is longer.
+/// The least time that a new machine gets to appear in listings. It gets the boot time if that is longer, but
+/// no more than the provider can take.
 const MIN_LISTING_DELAY: Millis = Millis(10_000);
 
 /// The time between two requests to terminate the same machine.
 const TERMINATE_INTERVAL: Millis = Millis(10_000);
-
-/// The bounds of the pause after a failed launch, in milliseconds.
-const MIN_BACKOFF_MS: u64 = 1_000;
-const MAX_BACKOFF_MS: u64 = 300_000;
-
-/// Exponential backoff after failed launches.
-#[derive(Debug, Default)]
-pub(super) struct LaunchBackoff {
-    pub problem: Option<String>,
-    pause: Millis,
-    until: Millis,
-    /// Whether a machine has failed to join since the last one joined. Such failures cost money, so only one machine
-    /// starts at a time.
-    is_probing: bool,
-}
-
-impl LaunchBackoff {
-    fn record_failure(&mut self, problem: &str, now: Millis) {
-        self.problem = Some(problem.to_owned());
-        // Launches that fail together count once.
-        if now >= self.until {
-            self.pause = Millis((self.pause.0 * 2).clamp(MIN_BACKOFF_MS, MAX_BACKOFF_MS));
-            self.until = now.plus(self.pause);
-        }
-    }
-
-    pub fn count_allowed(&self, starting: usize, now: Millis) -> usize {
-        match (now < self.until, self.is_probing) {
-            (true, _) => 0,
-            (false, true) => usize::from(starting == 0),
-            (false, false) => usize::MAX,
-        }
-    }
-}
 
 /// A launch record, with what only the current leader knows about it.
 #[derive(Debug, Default)]
@@ -70,11 +39,14 @@ pub(super) struct TrackedLaunch {
     /// The error of a launch call with an unknown outcome.
     call_error: Option<String>,
     last_connected: Millis,
-    last_terminated: Option<Millis>,
+    pub last_terminated: Option<Millis>,
+    pub diagnosis: DiagnosisProgress,
+    pub is_failure_reported: bool,
 }
 
 fn listing_deadline(policy: &AutoscalePolicy, now: Millis) -> Option<Millis> {
-    Some(now.plus(policy.boot_time.max(MIN_LISTING_DELAY)))
+    // A listing from the same millisecond may have been requested before the answer.
+    Some(now.plus(policy.boot_time.max(MIN_LISTING_DELAY).min(policy.max_listing_delay.plus(Millis(1)))))
 }
 
 impl TrackedLaunch {
@@ -87,7 +59,11 @@ impl TrackedLaunch {
         let answered = record.created.unwrap_or(now);
         let visible_from = listing_deadline(policy, answered);
         let may_appear_until = record.joined.is_none().then(|| answered.plus(policy.max_listing_delay));
-        Self { logged: Some(record.clone()), record, visible_from, may_appear_until, last_connected: now, ..Self::default() }
+        let mut launch = Self { visible_from, may_appear_until, last_connected: now, ..Self::default() };
+        launch.is_failure_reported = record.has_failed;
+        let lacks_diagnosis = record.has_failed && record.created.is_some() && record.log_tail.is_empty();
+        launch.diagnosis.failed = (lacks_diagnosis && record.state != LaunchState::Ended).then_some(now);
+        Self { logged: Some(record.clone()), record, ..launch }
     }
 
     /// Tracks a machine without a record, as after a restore from a backup. It is kept if its worker connects.
@@ -110,59 +86,90 @@ impl TrackedLaunch {
         self.record.state == LaunchState::Terminating && self.is_absent && self.may_appear_until.is_some()
     }
 
+    /// Stops a launch on purpose. A connected worker is drained first.
+    pub fn retire(&mut self, is_connected: bool, reason: &str) {
+        if self.record.state <= LaunchState::Running {
+            self.record.stop(if is_connected { LaunchState::Draining } else { LaunchState::Terminating }, reason);
+        }
+    }
+
     /// Updates the state from the launch's worker, the last listing and the timeouts.
     pub fn advance(
         &mut self,
+        id: &str,
         worker: Option<&ObservedWorker>,
         policy: &AutoscalePolicy,
         backoff: &mut LaunchBackoff,
         now: Millis,
     ) {
-        match (self.record.state, worker) {
+        let (state, reason) = match (self.record.state, worker) {
             (LaunchState::Terminating, None) if self.is_gone => {
                 self.record.state = LaunchState::Ended;
                 self.record.ended = Some(now);
+                return;
             }
-            (LaunchState::Terminating | LaunchState::Ended, _) => {}
-            (_, Some(worker)) => self.record_connection(worker, backoff, now),
-            (LaunchState::Starting, None) => self.check_startup(policy, backoff, now),
-            (_, None) if self.is_absent => self.record.stop(LaunchState::Terminating, "the machine stopped or was reclaimed"),
+            (LaunchState::Terminating | LaunchState::Ended, _) => return,
+            (_, Some(worker)) => {
+                self.record_connection(worker, backoff, now);
+                if !worker.is_draining {
+                    return;
+                }
+                (LaunchState::Draining, "a shutdown notice drained the worker")
+            }
+            (LaunchState::Starting, None) => return self.check_startup(id, policy, backoff, now),
+            (_, None) if self.is_absent => (LaunchState::Terminating, "the machine stopped or was reclaimed"),
             (_, None) if now.since(self.last_connected) >= DISCONNECT_GRACE => {
-                self.record.stop(LaunchState::Terminating, "the worker was lost and did not reconnect");
+                (LaunchState::Terminating, "the worker was lost and did not reconnect")
             }
-            (_, None) => {}
+            (_, None) => return,
+        };
+
+        // Nobody has asked a running worker to stop.
+        if self.record.state == LaunchState::Running {
+            self.diagnosis.failed = Some(now);
+            if self.record.joined.is_some_and(|time| self.last_connected.since(time) < HEALTHY_PERIOD) {
+                self.record.has_failed = true;
+                self.record.stop(state, "the worker stopped within a minute of joining");
+                backoff.record_crash(id, &self.record, now);
+            }
         }
+        self.record.stop(state, reason);
     }
 
     fn record_connection(&mut self, worker: &ObservedWorker, backoff: &mut LaunchBackoff, now: Millis) {
         self.last_connected = now;
         self.may_appear_until = None;
         self.record.created.get_or_insert(now);
-        self.record.joined.get_or_insert(now);
+        let joined = *self.record.joined.get_or_insert(now);
         self.record.size = Some(worker.size);
         if self.record.state == LaunchState::Starting {
             self.record.state = LaunchState::Running;
-            *backoff = LaunchBackoff::default();
+            self.record.provider_status.clear();
+            self.record.log_tail.clear();
+            backoff.record_join();
         }
-        if worker.is_draining {
-            self.record.stop(LaunchState::Draining, "an operator or a shutdown notice drained the worker");
+        if now.since(joined) >= HEALTHY_PERIOD {
+            backoff.record_health(&self.record);
         }
     }
 
-    fn check_startup(&mut self, policy: &AutoscalePolicy, backoff: &mut LaunchBackoff, now: Millis) {
+    fn check_startup(&mut self, id: &str, policy: &AutoscalePolicy, backoff: &mut LaunchBackoff, now: Millis) {
         if self.is_absent && self.record.created.is_none() {
+            self.record.has_failed = self.call_error.is_some();
             let reason = self.call_error.as_deref().unwrap_or("the leader changed before the machine was created");
             return self.record.stop(LaunchState::Terminating, reason);
         }
         let problem = if self.is_absent {
-            "the machine stopped before its worker joined; check the worker's log"
+            "the machine stopped before its worker joined"
         } else if now.since(self.record.requested) >= policy.join_timeout {
-            "the worker did not join within `join_timeout`; check its log, and that it can reach the coordinators"
+            "the worker did not join within `join_timeout`"
         } else {
             return;
         };
         self.record.stop(LaunchState::Terminating, problem);
-        backoff.record_failure(problem, now);
+        self.record.has_failed = true;
+        self.diagnosis.failed = Some(now);
+        backoff.record_failure(id, problem, now);
         backoff.is_probing = true;
     }
 
@@ -172,7 +179,7 @@ impl TrackedLaunch {
         let is_due = self.last_terminated.is_none_or(|time| !self.is_absent && now.since(time) >= TERMINATE_INTERVAL);
         match self.record.state {
             LaunchState::Starting | LaunchState::Running => None,
-            LaunchState::Terminating if is_due && !self.is_unanswered() => {
+            LaunchState::Terminating if is_due && !self.is_unanswered() && !self.diagnosis.is_awaited(now) => {
                 self.last_terminated = Some(now);
                 Some(AutoscaleCommand::Terminate(id.to_owned()))
             }
@@ -201,20 +208,26 @@ impl AutoscalerStateMachine {
                 launch.record.machine = machine;
                 launch.record.price_per_hour = price_per_hour;
                 launch.record.created.get_or_insert(now);
-                if !self.backoff.is_probing && now >= self.backoff.until {
-                    self.backoff = LaunchBackoff::default();
-                }
+                self.backoff.record_creation(now);
             }
             LaunchOutcome::Refused(error) => {
                 launch.visible_from = Some(now);
                 launch.may_appear_until = None;
                 launch.record.stop(LaunchState::Terminating, &error);
-                self.backoff.record_failure(&error, now);
+                launch.record.has_failed = true;
+                self.backoff.record_failure(id, &error, now);
             }
             LaunchOutcome::Unknown(error) => {
-                self.backoff.record_failure(&error, now);
+                self.backoff.record_failure(id, &error, now);
                 launch.call_error = Some(error);
             }
+        }
+    }
+
+    /// Records that an operator drains the worker of this name, whose exit is then no failure.
+    pub fn record_drain(&mut self, name: &str) {
+        if let Some(launch) = self.launches.get_mut(name) {
+            launch.retire(/* is_connected */ true, "an operator drained the worker");
         }
     }
 

@@ -55,6 +55,8 @@ pub struct CloudFaults {
     pub late_machine: f64,
     pub no_capacity: f64,
     pub broken_machine: f64,
+    /// The time from joining after which every worker dies.
+    pub worker_lifetime: Option<Millis>,
     /// At each point before and after writing the log, and between two commands.
     pub leader_crash: f64,
 }
@@ -74,6 +76,10 @@ pub struct SimulatedCloud {
     pub log: BTreeMap<String, LaunchRecord>,
     pub leader: AutoscalerStateMachine,
     pub launch_calls: u64,
+    /// The revision that the next leader gets.
+    pub revision: &'static str,
+    /// The launches that leaders have reported as failed.
+    pub failures: Vec<String>,
     policy: AutoscalePolicy,
     term: u64,
     /// The commands that take effect in the next tick, each with the term that gets the answer.
@@ -88,8 +94,10 @@ impl SimulatedCloud {
             random: SeededRandom(seed),
             machines: BTreeMap::new(),
             log: BTreeMap::new(),
-            leader: AutoscalerStateMachine::new(policy, "t0".to_owned(), BTreeMap::new(), Millis(0)),
+            leader: AutoscalerStateMachine::new(policy, "a", "t0", BTreeMap::new(), Millis(0)),
             launch_calls: 0,
+            revision: "a",
+            failures: Vec::new(),
             policy,
             term: 0,
             in_flight: Vec::new(),
@@ -104,7 +112,8 @@ impl SimulatedCloud {
 
     pub fn fail_over(&mut self) {
         self.term += 1;
-        self.leader = AutoscalerStateMachine::new(self.policy, format!("t{}", self.term), self.log.clone(), self.now);
+        self.leader =
+            AutoscalerStateMachine::new(self.policy, self.revision, &format!("t{}", self.term), self.log.clone(), self.now);
     }
 
     pub fn run(&mut self, seconds: u64, workloads: &[WorkloadDemand]) {
@@ -112,6 +121,9 @@ impl SimulatedCloud {
             self.now = self.now.plus(Millis(TICK_SECONDS * 1_000));
             // A drained worker exits, which powers its machine off.
             self.machines.retain(|_, machine| !machine.worker.is_draining);
+            if let Some(lifetime) = self.faults.worker_lifetime {
+                self.machines.retain(|_, machine| self.now.since(machine.created) < self.policy.boot_time.plus(lifetime));
+            }
             for (term, command) in std::mem::take(&mut self.in_flight) {
                 self.execute(command, term == self.term);
             }
@@ -129,6 +141,7 @@ impl SimulatedCloud {
         if self.random.chance(self.faults.leader_crash) {
             return self.fail_over();
         }
+        self.failures.extend(decision.failures);
         for (id, record) in decision.changes {
             match record {
                 Some(record) => self.log.insert(id, record),
@@ -166,6 +179,15 @@ impl SimulatedCloud {
                 let visible = self.machines.iter().filter(|(_, machine)| self.now.since(machine.created) >= LISTING_DELAY);
                 let ids: BTreeSet<String> = visible.map(|(id, _)| id.clone()).collect();
                 self.leader.record_listing(if is_throttled { Err("throttled".to_owned()) } else { Ok(ids) }, self.now);
+            }
+            AutoscaleCommand::Diagnose(id) if is_awaited && !is_throttled => {
+                // As with a pod, the termination deletes the status and the log.
+                let (status, log) = match self.machines.get(&id) {
+                    Some(machine) if machine.is_broken => ("bad image".to_owned(), self.now.0.to_string()),
+                    Some(_) => (String::new(), "booting".to_owned()),
+                    None => (String::new(), String::new()),
+                };
+                self.leader.record_diagnosis(&id, status, log, self.now);
             }
             _ => {}
         }
