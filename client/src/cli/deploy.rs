@@ -13,10 +13,16 @@ pub struct UpArgs {
     /// Cluster file
     #[arg(default_value = "cluster.yaml")]
     pub file: PathBuf,
-    /// Prints the resources and the highest hourly cost, without contacting the provider
+    /// Checks the file, and prints the resources, the changes and the highest hourly cost, without contacting the provider
     #[arg(long)]
     pub dry_run: bool,
-    /// Time to wait for the coordinators to answer after they have been created
+    /// Continues from the latest backup in the store: that of this cluster, or of the removed cluster with this ID
+    #[arg(long, value_name = "ID", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    pub restore: Option<String>,
+    /// Skips the trial job, for which a new or changed cluster launches a worker
+    #[arg(long)]
+    pub no_trial: bool,
+    /// Time to wait for each coordinator, and for the trial job
     #[arg(long, default_value = "10m", value_name = "TIME", value_parser = duration)]
     pub timeout: Duration,
 }

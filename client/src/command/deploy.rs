@@ -1,21 +1,21 @@
 //! Cluster deployment: `sheaf cluster up` and `sheaf cluster down`.
 
+mod probe;
 mod unfinished_jobs;
 
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
+use clap::Parser as _;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_proto::v1;
-use sheaf_providers::{ClusterFile, ClusterHome, ManagedCluster};
-use sheaf_runtime::connect::FailoverOptions;
+use sheaf_providers::{ClusterFile, ClusterHome, ManagedCluster, RolloutError, UpOptions};
 
+use self::probe::OperatorProbe;
 use self::unfinished_jobs::{UnfinishedJobs, end_stored_jobs};
 use super::print;
-use crate::cli::{ConnectArgs, DownArgs, UpArgs};
-use crate::connect::{ClusterConnection, connect_with_options, env_var, resolve_connection};
-use crate::context::{self, ClusterContext, ContextTlsFiles};
+use crate::cli::{CliArgs, CliCommand, DownArgs, UpArgs};
+use crate::connect::env_var;
+use crate::context::{self, ClusterContext};
 use crate::error::CommandError;
 use crate::render::escape::escape_message;
 
@@ -31,7 +31,9 @@ pub async fn up(args: UpArgs) -> Result<ExitReason, CommandError> {
     }
     let _lock = if args.dry_run { None } else { Some(home.lock()?) };
     let cluster = ManagedCluster::from_file(&home, file)?;
+    check_flags(&cluster)?;
     print_resources(&cluster, name)?;
+    print(&cluster.describe_upkeep())?;
     print(&match cluster.highest_hourly_cost() {
         Ok(cost) => format!("highest hourly cost: ${cost:.2} for the machines, at the file's prices"),
         Err(keys) => format!("highest hourly cost: unknown; set `{}`", keys.join("`, `")),
@@ -41,50 +43,56 @@ pub async fn up(args: UpArgs) -> Result<ExitReason, CommandError> {
             "warning: jobs may read {location}, which contains the cluster's keys; choose a narrower directory before you add users"
         ));
     }
+    print_changes(&cluster, name, args.restore.as_deref())?;
     if args.dry_run {
         return Ok(ExitReason::Success);
     }
-    let result = start_cluster(&cluster, &home, &args).await;
-    if result.is_err() && ManagedCluster::open(&home)?.is_some() {
-        print_progress(&format!("note: repeat this command to continue, or remove the cluster with `sheaf cluster down {name}`"));
-    }
-    result
-}
 
-async fn start_cluster(cluster: &ManagedCluster, home: &ClusterHome, args: &UpArgs) -> Result<ExitReason, CommandError> {
-    let address = cluster.create(&args.file, print_progress).await?;
-    let path = context::path(&env_var)?;
-    let mut contexts = context::read(&path)?;
-    let files = home.admin_files();
-    let tls = Some(ContextTlsFiles { ca: files.ca, certificate: files.certificate, key: files.key });
-    let saved = contexts.contexts.remove(&home.name).unwrap_or_default();
-    contexts.put(&home.name, ClusterContext { address: address.clone(), tls, ..saved })?;
-    contexts.current = Some(home.name.clone());
-    context::write(&path, &contexts)?;
-    print_progress(&format!("waiting for {address}"));
-    let connection = resolve_connection(&ConnectArgs { context: Some(home.name.clone()), ..ConnectArgs::default() })?;
-    wait_for_leader(&connection, args.timeout).await?;
+    let restore = args.restore.as_deref().map(|id| if id.is_empty() { cluster.id() } else { id });
+    let options =
+        UpOptions { path: &args.file, restore, runs_trial: !args.no_trial, timeout: args.timeout, progress: print_progress };
+    let probe = OperatorProbe { home: &home, trial_timeout: args.timeout };
+    Box::pin(cluster.reconcile(&probe, options)).await.map_err(|error| match error {
+        RolloutError::Provider(error) => CommandError::from(error),
+        RolloutError::Unreachable(message) => CommandError::new(ExitReason::Unreachable, message),
+        RolloutError::Trial(_) => CommandError::new(ExitReason::Failed, error.to_string()),
+    })?;
     let link = home.restart_ui().await?;
-    print(&format!("cluster `{}` is up, and is the current context\nweb UI: {link}", home.name))
+    print(&format!("cluster `{name}` is up, and is the current context\nweb UI: {link}"))
 }
 
-async fn wait_for_leader(connection: &ClusterConnection, timeout: Duration) -> Result<(), CommandError> {
-    let start = Instant::now();
-    loop {
-        match call_leader(connection).await {
-            Err(error) if error.exit == ExitReason::Unreachable && start.elapsed() < timeout => {
-                tokio::time::sleep(Duration::from_millis(500)).await;
-            }
-            result => return result,
+/// Parses the file's flags as a coordinator and a worker will.
+fn check_flags(cluster: &ManagedCluster) -> Result<(), CommandError> {
+    for (key, words) in cluster.list_command_lines() {
+        let parsed = CliArgs::try_parse_from(words).map_err(|error| {
+            let text = error.to_string();
+            let lines = text.lines().take_while(|line| !line.starts_with("Usage:") && !line.starts_with("For more"));
+            let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+            CommandError::usage(format!("`{key}`: {}", lines.join("\n").trim_start_matches("error: ")))
+        })?;
+        if let CliCommand::Coordinator(args) = parsed.command {
+            args.group.to_options().validate().map_err(|error| CommandError::usage(format!("`{key}`: {error}")))?;
         }
     }
+    Ok(())
 }
 
-async fn call_leader(connection: &ClusterConnection) -> Result<(), CommandError> {
-    let mut client =
-        connect_with_options(connection, FailoverOptions { timeout: Duration::from_secs(10), on_wait: None }).await?;
-    client.get_cluster(v1::GetClusterRequest {}).await?;
-    Ok(())
+fn print_changes(cluster: &ManagedCluster, name: &str, restore: Option<&str>) -> Result<ExitReason, CommandError> {
+    let backups = Path::new(cluster.store()).join("backups");
+    print(&match (cluster.list_changes()?, restore) {
+        (Some(changes), _) if changes.is_empty() => "changes to the settings: none".to_owned(),
+        (Some(changes), _) => format!("changes to the settings:\n  {}", changes.join("\n  ")),
+        (None, Some("")) => {
+            return Err(CommandError::usage(format!(
+                "no cluster `{name}` has run from this machine; pass --restore=ID with the name of a directory in {}",
+                backups.display()
+            )));
+        }
+        (None, Some(id)) => format!("this is a new cluster, with the users and triggers of {id}"),
+        (None, None) => {
+            format!("this is a new, empty cluster; --restore=ID would continue an earlier one from {}/ID", backups.display())
+        }
+    })
 }
 
 /// Removes a cluster, its context and its certificates. The store remains.
@@ -126,6 +134,10 @@ pub async fn down(args: DownArgs) -> Result<ExitReason, CommandError> {
         context::write(&path, &contexts)?;
     }
     home.remove()?;
+    print(&format!(
+        "if the store has a backup, `sheaf cluster up --restore={}` brings back the users and triggers",
+        cluster.id()
+    ))?;
     print(&format!("removed cluster `{name}`; the store {} remains", cluster.store()))
 }
 

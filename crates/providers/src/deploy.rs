@@ -4,12 +4,17 @@
 //! ask the provider what exists instead of keeping a list, so either can be repeated after an interruption.
 
 mod aws;
+mod changes;
 mod deployer;
 mod home;
 mod host;
 mod kubernetes;
 mod plan;
+mod programs;
+mod rollout;
+mod update;
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use crate::error::{ProviderError, ensure};
@@ -18,6 +23,11 @@ use deployer::{ClusterDeployer, ProgressCallback};
 pub use home::ClusterHome;
 use home::ClusterRecord;
 use plan::{ClusterPlan, resolve_links};
+pub use rollout::{ClusterProbe, GroupHealth, RolloutError};
+pub use update::UpOptions;
+
+/// The retention of a new cluster whose file has no `--keep-jobs`. The coordinators list a job for as long.
+const DEFAULT_RETENTION: [&str; 2] = ["--keep-jobs=30d", "--keep-job-models"];
 
 /// A cluster that `sheaf cluster up` has created, or would create.
 pub struct ManagedCluster {
@@ -58,7 +68,14 @@ impl ManagedCluster {
                 format!("the allowed location {location} is in a directory that `down` deletes"),
             )?;
         }
-        let cluster = Self::new(home, file, record)?;
+        let mut cluster = Self::new(home, file, record)?;
+        for flag in ["--backup-name", "--restore"] {
+            ensure(!cluster.plan.has_coordinator_flag(flag), format!("`sheaf cluster up` sets {flag}; remove it from the file"))?;
+        }
+        cluster.plan.managed_arguments.push(format!("--backup-name={}", cluster.plan.id));
+        if cluster.has_default_retention() && !cluster.plan.has_coordinator_flag("--keep-jobs") {
+            cluster.plan.managed_arguments.extend(DEFAULT_RETENTION.map(str::to_owned));
+        }
         cluster.deployer.validate(&cluster.plan)?;
         Ok(cluster)
     }
@@ -132,6 +149,7 @@ impl ManagedCluster {
         let mut lines = self.deployer.describe(&self.plan);
         lines.push(format!("a certificate authority and your certificate in {}", self.plan.home.directory.display()));
         lines.push(format!("the context `{}`, and a web UI on this machine's loopback address", self.plan.home.name));
+        lines.extend(self.plan.file.ui.iter().map(|ui| format!("a web UI for users with API tokens at {}", ui.url)));
         lines
     }
 
@@ -140,25 +158,40 @@ impl ManagedCluster {
         self.plan.highest_hourly_cost()
     }
 
-    /// Creates what is missing, and returns the coordinators' addresses for clients on this machine. `path` is that of
-    /// the cluster file.
-    pub async fn create(&self, path: &Path, progress: ProgressCallback) -> Result<String, ProviderError> {
-        let scope = self.check_scope().await?;
-        let is_changed = self.record.as_ref().is_none_or(|record| record.file != self.plan.file);
-        if is_changed {
-            self.deployer.check_access(&self.plan).await?;
-            if let Some(source) = self.source().filter(|_| !self.was_created_from(path)) {
-                progress(&format!("warning: this changes the cluster of {source}; a second cluster needs another `name`"));
+    /// An upgrade must not start to delete the jobs of a cluster that Sheaf 0.4 created.
+    fn has_default_retention(&self) -> bool {
+        self.record.as_ref().is_none_or(|record| record.rollout.as_ref().is_some_and(|rollout| rollout.has_default_retention))
+    }
+
+    /// Describes what `up` makes the coordinators do with the store.
+    pub fn describe_upkeep(&self) -> String {
+        let backups = format!("backups: in {}/backups", self.plan.store.trim_end_matches('/'));
+        match self.plan.managed_arguments.iter().any(|flag| flag == DEFAULT_RETENTION[0]) {
+            true => {
+                format!("{backups}\nretention: 30 days for the logs and results of the store's jobs; models and outputs remain")
             }
+            false => backups,
         }
-        self.plan.home.write_record(&ClusterRecord {
-            scope,
-            file: self.plan.file.clone(),
-            source: Some(identify_source(path)),
-        })?;
-        progress(&format!("the cluster's ID is {}", self.plan.id));
-        self.plan.home.ensure_certificates()?;
-        self.deployer.prepare(&self.plan, progress).await
+    }
+
+    /// Returns one line for each key that differs from the last settings that worked, or `None` for a new cluster.
+    pub fn list_changes(&self) -> Result<Option<Vec<String>>, ProviderError> {
+        let old = self.record.as_ref().and_then(|record| match &record.rollout {
+            Some(rollout) => rollout.applied.as_ref().map(|applied| &applied.file),
+            None => Some(&record.file),
+        });
+        old.map(|old| changes::list_changes(old, &self.plan.file)).transpose()
+    }
+
+    /// Returns the keys that hold flags, each with a command line of `sheaf` like the one in which they will be used.
+    pub fn list_command_lines(&self) -> [(&'static str, Vec<String>); 2] {
+        let split = |line: &str| Vec::from_iter(line.split(' ').map(str::to_owned));
+        let mut coordinator = split("sheaf coordinator --listen=127.0.0.1:0 --state=. --autoscale=. --pki=.");
+        coordinator.extend(split("--tls-ca=. --tls-cert=. --tls-key=."));
+        coordinator.extend(self.plan.ui_arguments(Ipv4Addr::LOCALHOST.into(), ".", "."));
+        coordinator.extend(self.plan.coordinator_arguments());
+        let worker = self.plan.file.workers.extend_arguments(&split("sheaf worker --join=. --launch=."));
+        [("coordinators.arguments", coordinator), ("workers.arguments", worker)]
     }
 
     /// Removes everything that carries the cluster's ID, except for its directory on this machine.

@@ -20,6 +20,7 @@ use sheaf_job::file::document::YamlDocument;
 use crate::error::{ProviderError, file_error, require};
 pub use aws::AwsSettings;
 pub use kubernetes::KubernetesSettings;
+pub(crate) use sections::has_flag;
 pub use sections::{CommandSettings, CoordinatorGroup, LocalSettings, UiSettings, WorkerPool};
 pub(crate) use values::is_identifier;
 

@@ -16,7 +16,7 @@ mod provider;
 mod registry;
 mod revision;
 
-pub use deploy::{ClusterHome, ManagedCluster};
+pub use deploy::{ClusterHome, ClusterProbe, GroupHealth, ManagedCluster, RolloutError, UpOptions};
 pub use error::ProviderError;
 pub use file::{ClusterFile, ProviderKind, WorkerPool};
 pub use provider::{LaunchedMachine, MachineDiagnosis, WorkerLaunch, WorkerProvider};

@@ -143,6 +143,12 @@ impl ProcessTable {
         }
     }
 
+    /// Returns the executable of a running process, on Linux.
+    pub(crate) fn find_program(&self, name: &str) -> Result<Option<PathBuf>, ProviderError> {
+        let pid = if self.is_running(name)? { read_pid(&self.pid_file(name)) } else { None };
+        Ok(pid.map(|pid| PathBuf::from(format!("/proc/{}/exe", pid.as_raw_nonzero()))).filter(|path| path.exists()))
+    }
+
     /// Returns the names of the running processes.
     pub(crate) fn list(&self) -> Result<Vec<String>, ProviderError> {
         let failed = file_error("list", &self.directory);

@@ -13,11 +13,12 @@ use sheaf_runtime::pki::{CA_CERTIFICATE, CertificateAuthority, CertificateSpec, 
 use sheaf_runtime::tls::TlsFiles;
 use tokio::process::Command;
 
-use crate::error::{ProviderError, ensure, file_error};
+use crate::error::{ProviderError, file_error};
 use crate::file::ClusterFile;
 use crate::process::{ProcessTable, background_command, current_program};
 
 const RECORD_FILE: &str = "cluster.json";
+const LOG_TAIL_LINES: usize = 10;
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
@@ -29,6 +30,27 @@ pub(super) struct ClusterRecord {
     /// The path of the file that `up` last applied. Older releases did not record it.
     #[serde(default)]
     pub(super) source: Option<String>,
+    /// It is absent if Sheaf 0.4 last ran `up`.
+    #[serde(default)]
+    pub(super) rollout: Option<RolloutRecord>,
+}
+
+/// What `up` must remember between its runs.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RolloutRecord {
+    pub(super) has_default_retention: bool,
+    /// It is absent until the coordinators have worked for the first time.
+    pub(super) applied: Option<AppliedRevision>,
+}
+
+/// The last revision that worked, to which a failed change returns.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct AppliedRevision {
+    pub(super) file: ClusterFile,
+    pub(super) program: String,
+    pub(super) managed_arguments: Vec<String>,
+    /// Whether only the coordinators are known to work.
+    pub(super) needs_trial: bool,
 }
 
 /// The directory `clusters/NAME` in the user's configuration directory.
@@ -146,23 +168,30 @@ impl ClusterHome {
         ProcessTable { directory: self.directory.clone() }
     }
 
-    /// Starts a server that is not running, waits until it prints a line with `prefix`, and returns the rest of that line.
-    pub(super) async fn start_server(&self, name: &str, command: Command, prefix: &str) -> Result<String, ProviderError> {
+    /// Starts a server that is not running, with a new log.
+    pub(super) fn start_server(&self, name: &str, command: Command) -> Result<(), ProviderError> {
         let processes = self.processes();
         let log = processes.log_file(name);
         if log.exists() {
             std::fs::rename(&log, log.with_extension("previous.log")).map_err(file_error("rotate", &log))?;
         }
-        processes.start(name, command, name)?;
-        loop {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            let is_running = processes.is_running(name)?;
-            let text = std::fs::read_to_string(&log).map_err(file_error("read", &log))?;
-            ensure(is_running, format!("`sheaf {name}` has exited; {} says: {}", log.display(), text.trim()))?;
-            if let Some(rest) = text.lines().find_map(|line| line.strip_prefix(prefix)) {
-                return Ok(rest.to_owned());
-            }
+        processes.start(name, command, name)
+    }
+
+    fn read_log(&self, name: &str) -> Result<String, ProviderError> {
+        let log = self.processes().log_file(name);
+        std::fs::read_to_string(&log).map_err(file_error("read", &log))
+    }
+
+    /// Returns the end of a server's log if it is no longer running.
+    pub(super) fn explain_exit(&self, name: &str) -> Result<Option<String>, ProviderError> {
+        if self.processes().is_running(name)? {
+            return Ok(None);
         }
+        let text = self.read_log(name)?;
+        let lines: Vec<&str> = text.lines().collect();
+        let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
+        Ok(Some(format!("`sheaf {name}` has exited\n{} says:\n{tail}", self.processes().log_file(name).display())))
     }
 
     /// Restarts the web UI for the cluster's context, and returns a new sign-in link.
@@ -170,6 +199,15 @@ impl ClusterHome {
         self.processes().stop("ui").await?;
         let mut command = background_command(current_program()?);
         command.args(["ui", "--listen=127.0.0.1:0", "--context"]).arg(&self.name);
-        self.start_server("ui", command, "web UI: ").await
+        self.start_server("ui", command)?;
+        loop {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            if let Some(reason) = self.explain_exit("ui")? {
+                return Err(ProviderError::Invalid(reason));
+            }
+            if let Some(link) = self.read_log("ui")?.lines().find_map(|line| line.strip_prefix("web UI: ")) {
+                return Ok(link.to_owned());
+            }
+        }
     }
 }

@@ -1,22 +1,25 @@
 //! Deployment on the operator's machine: one coordinator in the background, for the providers `local` and `command`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::pki::write_atomically;
 
-use super::deployer::{ClusterDeployer, ProgressCallback};
+use super::deployer::{ClusterDeployer, CoordinatorStatus, ProgressCallback};
 use super::plan::ClusterPlan;
-use crate::error::{ProviderError, ensure, require};
-use crate::file::ProviderKind;
+use super::programs;
+use crate::error::{ProviderError, ensure, file_error, require};
+use crate::file::{ProviderKind, UiSettings};
 use crate::http::RetryTimer;
 use crate::process::{background_command, current_program};
 use crate::registry::open_provider;
 
 const PROCESS_NAME: &str = "coordinator";
+/// The file with the revision of the coordinator that was started last.
+const REVISION_FILE: &str = "coordinator.revision";
 const TERMINATION_PERIOD: Duration = Duration::from_secs(300);
 
 pub(super) struct HostDeployer;
@@ -40,6 +43,26 @@ fn listen_address(plan: &ClusterPlan) -> SocketAddr {
 
 fn state_directory(plan: &ClusterPlan) -> PathBuf {
     plan.home.directory.join("state")
+}
+
+/// Keeps the workers' PID files outside the state directory, so that its loss leaves no worker unaccounted for.
+fn link_worker_directory(plan: &ClusterPlan) -> Result<(), ProviderError> {
+    let link = state_directory(plan).join("workers");
+    let failed = file_error("create", &link);
+    std::fs::create_dir_all(plan.home.directory.join("workers")).map_err(&failed)?;
+    std::fs::create_dir_all(state_directory(plan)).map_err(&failed)?;
+    if link.exists() { Ok(()) } else { std::os::unix::fs::symlink("../workers", &link).map_err(failed) }
+}
+
+/// Returns the address of the team's UI, which is on loopback only if its URL is.
+fn ui_address(plan: &ClusterPlan) -> IpAddr {
+    let host = plan.file.ui.as_ref().and_then(UiSettings::host).unwrap_or_default();
+    match host.parse::<IpAddr>() {
+        Ok(ip) if ip.is_loopback() => ip,
+        Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ if host == "localhost" => Ipv4Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    }
 }
 
 fn format_autoscale_file(plan: &ClusterPlan) -> Result<String, ProviderError> {
@@ -82,6 +105,15 @@ impl ClusterDeployer for HostDeployer {
     }
 
     async fn check_access(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
+        // The coordinator creates the store.
+        for location in plan.file.allow.iter().filter(|location| !location.contains("://")) {
+            let exists = Path::new(location).is_dir() || Path::new(&plan.store).starts_with(location);
+            ensure(exists, format!("`allow`: {location}: no such directory"))?;
+        }
+        for path in plan.file.ui.iter().flat_map(|ui| ui.certificate.iter().chain(&ui.key)) {
+            ensure(Path::new(path).is_file(), format!("`ui`: {path}: no such file"))?;
+        }
+        link_worker_directory(plan)?;
         if !plan.home.processes().is_running(PROCESS_NAME)? {
             let address = listen_address(plan);
             std::net::TcpListener::bind(address).map_err(|error| {
@@ -92,29 +124,60 @@ impl ClusterDeployer for HostDeployer {
         provider.list().await.map(drop)
     }
 
-    async fn prepare(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<String, ProviderError> {
+    async fn identify_program(&self, _plan: &ClusterPlan) -> Result<String, ProviderError> {
+        programs::identify(&current_program()?)
+    }
+
+    async fn adopt_program(&self, plan: &ClusterPlan) -> Result<Option<String>, ProviderError> {
+        // Sheaf 0.4 may have restarted a coordinator of this release.
+        write_atomically(&plan.home.directory.join(REVISION_FILE), 0o600, "")?;
+        plan.home.processes().find_program(PROCESS_NAME)?.map(|program| programs::pin(&plan.home, &program)).transpose()
+    }
+
+    async fn inspect(&self, plan: &ClusterPlan) -> Result<Vec<CoordinatorStatus>, ProviderError> {
+        // A coordinator with an unknown revision is replaced.
+        let revision = std::fs::read_to_string(plan.home.directory.join(REVISION_FILE)).unwrap_or_default();
+        Ok(vec![CoordinatorStatus {
+            revision: plan.home.processes().is_running(PROCESS_NAME)?.then_some(revision),
+            has_state: state_directory(plan).join("log.redb").exists(),
+        }])
+    }
+
+    async fn prepare(&self, plan: &ClusterPlan, _progress: ProgressCallback) -> Result<String, ProviderError> {
+        programs::pin(&plan.home, &current_program()?)?;
+        Ok(format_address(plan))
+    }
+
+    async fn start_coordinator(&self, plan: &ClusterPlan, _index: usize) -> Result<(), ProviderError> {
         let home = &plan.home;
         let path = home.directory.join("autoscale.yaml");
-        let text = format_autoscale_file(plan)?;
-        if home.processes().is_running(PROCESS_NAME)? && std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
-            return Ok(format_address(plan));
-        }
-        progress("starting the coordinator");
         home.processes().stop(PROCESS_NAME).await?;
-        write_atomically(&path, 0o600, &text)?;
-        let tls = home.issue_certificate(PeerRole::Coordinator, PROCESS_NAME, vec![host_name(plan).to_owned()])?;
-        let mut command = background_command(current_program()?);
+        write_atomically(&path, 0o600, &format_autoscale_file(plan)?)?;
+        write_atomically(&home.directory.join(REVISION_FILE), 0o600, &plan.revision()?)?;
+        let hosts = [vec![host_name(plan).to_owned()], plan.extra_hosts()].concat();
+        let tls = home.issue_certificate(PeerRole::Coordinator, PROCESS_NAME, hosts)?;
+        let ui_arguments = plan.ui_arguments(ui_address(plan), &tls.certificate.to_string_lossy(), &tls.key.to_string_lossy());
+
+        let mut command = background_command(programs::locate(home, &plan.program));
         command.arg("coordinator").arg("--listen").arg(listen_address(plan).to_string()).arg("--autoscale").arg(path);
         command.arg("--state").arg(state_directory(plan)).arg("--pki").arg(home.pki_directory());
         command.arg("--tls-ca").arg(tls.ca).arg("--tls-cert").arg(tls.certificate).arg("--tls-key").arg(tls.key);
-        command.args(plan.coordinator_arguments());
-        home.start_server(PROCESS_NAME, command, "listening on ").await?;
-        Ok(format_address(plan))
+        command.args(ui_arguments).args(plan.coordinator_arguments()).envs(&plan.file.coordinators.environment);
+        home.start_server(PROCESS_NAME, command)
+    }
+
+    async fn find_failure(&self, plan: &ClusterPlan, _index: usize) -> Result<Option<String>, ProviderError> {
+        plan.home.explain_exit(PROCESS_NAME)
+    }
+
+    async fn clean_up(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
+        programs::remove_others(&plan.home, &plan.program)
     }
 
     /// The coordinator has already been stopped with the other background processes.
     async fn destroy(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError> {
         progress("terminating the workers");
+        link_worker_directory(plan)?;
         let provider = open_provider(&plan.file, &state_directory(plan))?;
         let mut timer = RetryTimer::new(TERMINATION_PERIOD);
         loop {

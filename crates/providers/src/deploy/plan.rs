@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-use super::home::ClusterHome;
+use super::home::{AppliedRevision, ClusterHome};
 use crate::error::{ProviderError, ensure, require};
-use crate::file::{ClusterFile, ProviderKind, UiSettings};
+use crate::file::{ClusterFile, ProviderKind, UiSettings, has_flag};
 
 /// Resolves the symbolic links and `..` in the part of a path that exists.
 pub(super) fn resolve_links(path: &Path) -> PathBuf {
@@ -46,6 +46,20 @@ impl ClusterPlan {
             program: String::new(),
             managed_arguments: Vec::new(),
         })
+    }
+
+    pub(super) fn with_revision(&self, applied: &AppliedRevision) -> Self {
+        let AppliedRevision { file, program, managed_arguments, .. } = applied.clone();
+        Self { file, program, managed_arguments, ..self.clone() }
+    }
+
+    pub(super) fn to_applied(&self, needs_trial: bool) -> AppliedRevision {
+        let Self { file, program, managed_arguments, .. } = self.clone();
+        AppliedRevision { file, program, managed_arguments, needs_trial }
+    }
+
+    pub(super) fn has_coordinator_flag(&self, flag: &str) -> bool {
+        has_flag(&self.file.coordinators.arguments, flag)
     }
 
     /// Returns the allowed locations and the store.

@@ -1,0 +1,34 @@
+//! Change list: the keys in which two cluster files differ.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::error::ProviderError;
+use crate::file::ClusterFile;
+
+/// Returns one line for each changed key.
+pub(super) fn list_changes(old: &ClusterFile, new: &ClusterFile) -> Result<Vec<String>, ProviderError> {
+    let mut lines = Vec::new();
+    compare(&[], &serde_json::to_value(old)?, &serde_json::to_value(new)?, &mut lines);
+    Ok(lines)
+}
+
+fn compare(path: &[&str], old: &Value, new: &Value, lines: &mut Vec<String>) {
+    if old == new {
+        return;
+    }
+    let keys: BTreeSet<&String> = [old, new].into_iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys).collect();
+    for key in &keys {
+        compare(&[path, &[key.as_str()]].concat(), &old[key.as_str()], &new[key.as_str()], lines);
+    }
+    if keys.is_empty() {
+        let may_be_secret = path.contains(&"environment") || path.contains(&"env");
+        let format = |value: &Value| match value {
+            Value::Null => "unset".to_owned(),
+            _ if may_be_secret => "(hidden)".to_owned(),
+            _ => value.to_string(),
+        };
+        lines.push(format!("{}: {} -> {}", path.join("."), format(old), format(new)));
+    }
+}

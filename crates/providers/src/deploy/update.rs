@@ -1,0 +1,175 @@
+//! Reconciliation: the steps of `sheaf cluster up`, from the checks to the trial job or the rollback.
+//!
+//! The record keeps the last revision that worked until its successor has passed the trial job. A repeated `up` can
+//! therefore still roll back what an interrupted one has begun.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::deployer::ProgressCallback;
+use super::home::{AppliedRevision, ClusterRecord, RolloutRecord};
+use super::plan::ClusterPlan;
+use super::rollout::{ClusterProbe, Rollout, RolloutError, RolloutScope};
+use super::{ManagedCluster, identify_source};
+use crate::error::{ProviderError, ensure};
+use crate::file::is_identifier;
+
+const RESTORE_FLAG: &str = "--restore=";
+
+/// The flags of `sheaf cluster up`.
+pub struct UpOptions<'a> {
+    /// The path of the cluster file.
+    pub path: &'a Path,
+    /// The ID of the cluster whose latest backup is restored.
+    pub restore: Option<&'a str>,
+    /// Whether a new revision must pass the trial job.
+    pub runs_trial: bool,
+    /// The time for each coordinator to start working.
+    pub timeout: Duration,
+    /// Receives the steps.
+    pub progress: ProgressCallback,
+}
+
+impl ManagedCluster {
+    /// Makes the cluster match its file and its program, or else returns it to the last revision that worked.
+    pub async fn reconcile(&self, probe: &impl ClusterProbe, options: UpOptions<'_>) -> Result<(), RolloutError> {
+        let UpOptions { path, restore, runs_trial, timeout, progress } = options;
+        let rollout = Rollout { deployer: self.deployer, probe, progress, timeout };
+        let scope = self.check_scope().await?;
+        self.deployer.check_access(&self.plan).await?;
+        if let Some(source) = self.source().filter(|_| !self.was_created_from(path)) {
+            progress(&format!("warning: this changes the cluster of {source}; a second cluster needs another `name`"));
+        }
+
+        let mut plan = ClusterPlan { program: self.deployer.identify_program(&self.plan).await?, ..self.plan.clone() };
+        let applied = self.find_applied(&plan).await?;
+        let previous = applied.as_ref().map(|applied| plan.with_revision(applied));
+        if let Some(previous) = &previous {
+            // The coordinators ignore a restore that they have done, and dropping the flag would restart them.
+            plan.managed_arguments
+                .extend(previous.managed_arguments.iter().filter(|flag| flag.starts_with(RESTORE_FLAG)).cloned());
+            if previous.program != plan.program {
+                progress(&format!("the program changes from {} to {}", previous.program, plan.program));
+            }
+            if restore.is_none() {
+                self.check_state(&plan).await?;
+            }
+        }
+
+        let save = |plan: &ClusterPlan, applied: Option<AppliedRevision>| {
+            plan.home.write_record(&ClusterRecord {
+                scope: scope.clone(),
+                file: plan.file.clone(),
+                source: Some(identify_source(path)),
+                rollout: Some(RolloutRecord { has_default_retention: self.has_default_retention(), applied }),
+            })
+        };
+        save(&plan, applied.clone())?;
+        progress(&format!("the cluster's ID is {}", plan.id));
+        plan.home.ensure_certificates()?;
+        let is_restoring = match restore {
+            Some(source) => plan_restore(&rollout, &mut plan, source, previous.is_some()).await?,
+            None => false,
+        };
+
+        let revision = plan.revision()?;
+        let is_changed = previous.as_ref().map(ClusterPlan::revision).transpose()?.as_ref() != Some(&revision);
+        let fallback =
+            previous.filter(|previous| !is_restoring && !timeout.is_zero() && (is_changed || previous.file != plan.file));
+        let attempt = async {
+            let addresses =
+                rollout.apply(&plan, if is_restoring { RolloutScope::Restore } else { RolloutScope::Outdated }).await?;
+            let needs_trial = is_changed || applied.as_ref().is_some_and(|applied| applied.needs_trial);
+            if fallback.is_none() {
+                save(&plan, Some(plan.to_applied(needs_trial)))?;
+            }
+            if runs_trial && needs_trial {
+                progress("running a trial job");
+                probe.run_trial(&addresses).await.map_err(RolloutError::Trial)?;
+            }
+            Ok::<(), RolloutError>(())
+        };
+        let Err(error) = attempt.await else {
+            save(&plan, Some(plan.to_applied(/* needs_trial */ false)))?;
+            return Ok(self.deployer.clean_up(&plan).await?);
+        };
+
+        let mut note =
+            format!("repeat this command to continue, or remove the cluster with `sheaf cluster down {}`", plan.home.name);
+        if let Some(previous) = fallback {
+            progress(&format!("rolling back: {}", error.to_string().lines().next().unwrap_or_default()));
+            note = match rollout.apply(&previous, RolloutScope::Revision(&revision)).await {
+                Ok(_) => {
+                    save(&previous, applied)?;
+                    "the change was rolled back, and the cluster runs with its previous settings".to_owned()
+                }
+                Err(failure) => format!("the rollback failed too; correct the cause and repeat this command: {failure}"),
+            };
+        }
+        progress(&format!("note: {note}"));
+        Err(error)
+    }
+
+    /// Returns the last revision that worked, if the cluster has ever run.
+    async fn find_applied(&self, plan: &ClusterPlan) -> Result<Option<AppliedRevision>, ProviderError> {
+        let Some(record) = &self.record else { return Ok(None) };
+        if let Some(rollout) = &record.rollout {
+            return Ok(rollout.applied.clone());
+        }
+        // Sheaf 0.4 recorded only the file.
+        let mut old = ClusterPlan::new(&plan.home, record.file.clone())?;
+        old.program = self.deployer.adopt_program(&old).await?.unwrap_or_else(|| plan.program.clone());
+        Ok(Some(old.to_applied(/* needs_trial */ false)))
+    }
+
+    /// Fails unless enough disks are left to hold every acknowledged change.
+    async fn check_state(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
+        let members = self.deployer.inspect(plan).await?;
+        let lost = members.iter().filter(|member| !member.has_state).count();
+        let accepts_loss = lost < members.len() && plan.has_coordinator_flag("--accept-data-loss");
+        ensure(
+            lost * 2 < members.len() || accepts_loss,
+            format!(
+                "{lost} of {} coordinators have lost their state, with the cluster's users, triggers and jobs; nothing was changed; \
+                 run `sheaf cluster up --restore` to continue from the latest backup, or `sheaf cluster down {}` to start anew",
+                members.len(),
+                plan.home.name
+            ),
+        )
+    }
+}
+
+/// Adds the order to restore a backup of the cluster `source` to a plan. Returns false if the cluster has its state.
+async fn plan_restore(
+    rollout: &Rollout<'_, impl ClusterProbe>,
+    plan: &mut ClusterPlan,
+    source: &str,
+    has_run: bool,
+) -> Result<bool, ProviderError> {
+    ensure(is_identifier(source, 40), format!("`{source}` is not a cluster ID; see the directories in {}/backups", plan.store))?;
+    let prefix = format!("{RESTORE_FLAG}{source}@");
+    let members = rollout.deployer.inspect(plan).await?;
+    let running = members.iter().filter(|member| member.has_state && member.revision.is_some()).count();
+    if has_run && running * 2 > members.len() {
+        let addresses = rollout.deployer.prepare(plan, rollout.progress).await?;
+        if rollout.observe(plan, &members, &addresses).await?.leader.is_some() {
+            ensure(
+                source == plan.id || plan.managed_arguments.iter().any(|flag| flag.starts_with(&prefix)),
+                format!(
+                    "the cluster is running; remove it with `sheaf cluster down {}` before you restore {source}",
+                    plan.home.name
+                ),
+            )?;
+            (rollout.progress)("note: the cluster is running with its state, so nothing is restored");
+            return Ok(false);
+        }
+    }
+
+    (rollout.progress)(&format!(
+        "restoring the latest backup in {}/backups/{source}; later changes are lost, including revocations of tokens",
+        plan.store.trim_end_matches('/')
+    ));
+    plan.managed_arguments.retain(|flag| !flag.starts_with(RESTORE_FLAG));
+    plan.managed_arguments.push(format!("{prefix}{}", ulid::Ulid::new()));
+    Ok(true)
+}
