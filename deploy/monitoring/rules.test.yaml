@@ -272,3 +272,115 @@ tests:
               summary: "An alert could not be delivered to its webhook"
               description: "Check the coordinator's log and the webhook's URL."
       - {eval_time: 50m, alertname: SheafWebhookFails, exp_alerts: []}
+  - name: SheafLaunchesFail
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_launch_failures_total{namespace="a"}', values: 0x5 1x10 2+1x10}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: SheafLaunchesFail, exp_alerts: []}
+      - eval_time: 22m
+        alertname: SheafLaunchesFail
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: warning}
+            exp_annotations:
+              summary: "Launched workers fail to start or keep crashing"
+              description: "`sheaf cluster status` shows the provider's reason and the worker's last output."
+  - name: SheafProviderFails
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_provider_errors_total{namespace="a",call="terminate"}', values: 0x2 1x12 2+1x20}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: SheafProviderFails, exp_alerts: []}
+      - eval_time: 30m
+        alertname: SheafProviderFails
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: critical}
+            exp_annotations:
+              summary: "Machines cannot be listed or terminated"
+              description: "They may keep costing money. `sheaf cluster status` shows the provider's error."
+  - name: SheafSpendingLimitNear
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_monthly_spending{namespace="a"}', values: 0+10x20}
+      - {series: 'sheaf_monthly_spending_limit{namespace="a"}', values: 100x20}
+      - {series: 'sheaf_monthly_spending{namespace="b"}', values: 50x20}
+      - {series: 'sheaf_monthly_spending_limit{namespace="b"}', values: 0x20}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: SheafSpendingLimitNear, exp_alerts: []}
+      - eval_time: 9m
+        alertname: SheafSpendingLimitNear
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: warning}
+            exp_annotations:
+              summary: "The cluster has used 80% of its spending limit"
+              description: "Its workers stop at the limit. `sheaf usage` shows what they were used for."
+  - name: SheafSpendingLimitReached
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_monthly_spending{namespace="a"}', values: 0+10x20}
+      - {series: 'sheaf_monthly_spending_limit{namespace="a"}', values: 100x20}
+      - {series: 'sheaf_monthly_spending{namespace="b"}', values: 50x20}
+      - {series: 'sheaf_monthly_spending_limit{namespace="b"}', values: 0x20}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: SheafSpendingLimitReached, exp_alerts: []}
+      - eval_time: 10m
+        alertname: SheafSpendingLimitReached
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: critical}
+            exp_annotations:
+              summary: "The cluster has reached its spending limit"
+              description: "Jobs wait until the next month, or until `workers.monthly_spending_limit` is raised."
+  - name: SheafBudgetNear
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_budget_spent{namespace="a",tenant="fraud"}', values: 0+10x20}
+      - {series: 'sheaf_budget{namespace="a",tenant="fraud"}', values: 100x20}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: SheafBudgetNear, exp_alerts: []}
+      - eval_time: 9m
+        alertname: SheafBudgetNear
+        exp_alerts:
+          - exp_labels: {namespace: a, tenant: fraud, severity: info}
+            exp_annotations:
+              summary: "The namespace fraud has used 80% of its budget"
+              description: "`sheaf usage` shows its largest jobs."
+  - name: SheafBudgetSpent
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_budget_spent{namespace="a",tenant="fraud"}', values: 0+10x20}
+      - {series: 'sheaf_budget{namespace="a",tenant="fraud"}', values: 100x20}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: SheafBudgetSpent, exp_alerts: []}
+      - eval_time: 10m
+        alertname: SheafBudgetSpent
+        exp_alerts:
+          - exp_labels: {namespace: a, tenant: fraud, severity: warning}
+            exp_annotations:
+              summary: "The namespace fraud has spent its budget"
+              description: "Its work is rejected until the next month, or until `sheaf namespaces update` raises the budget."
+  - name: SheafStoreUnavailable
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_store_available{namespace="a"}', values: 1x5 0x20}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: SheafStoreUnavailable, exp_alerts: []}
+      - eval_time: 12m
+        alertname: SheafStoreUnavailable
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: critical}
+            exp_annotations:
+              summary: "A coordinator cannot reach the store"
+              description: "Check the store and the network. The coordinator's log has the error under the code store_unavailable."
+  - name: SheafJobsWaitForStore
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_jobs_waiting_for_store{namespace="a"}', values: 0x5 1x20}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: SheafJobsWaitForStore, exp_alerts: []}
+      - eval_time: 17m
+        alertname: SheafJobsWaitForStore
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: warning}
+            exp_annotations:
+              summary: "Jobs are waiting for a store that does not answer"
+              description: "`sheaf jobs list` names the store. The jobs continue when it answers."

@@ -81,6 +81,57 @@ groups:
         annotations:
           summary: "Writes to the Raft log are slow"
           description: "Move the coordinator's --state directory to a faster disk."
+      - alert: SheafLaunchesFail
+        expr: sum by (namespace) (increase(sheaf_launch_failures_total[1h])) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "Launched workers fail to start or keep crashing"
+          description: "`sheaf cluster status` shows the provider's reason and the worker's last output."
+      - alert: SheafProviderFails
+        expr: sum by (namespace) (increase(sheaf_provider_errors_total{call=~"list|terminate"}[5m])) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Machines cannot be listed or terminated"
+          description: "They may keep costing money. `sheaf cluster status` shows the provider's error."
+      - alert: SheafSpendingLimitNear
+        expr: max by (namespace) (sheaf_monthly_spending / (sheaf_monthly_spending_limit > 0)) >= 0.8 < 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has used 80% of its spending limit"
+          description: "Its workers stop at the limit. `sheaf usage` shows what they were used for."
+      - alert: SheafSpendingLimitReached
+        expr: max by (namespace) (sheaf_monthly_spending / (sheaf_monthly_spending_limit > 0)) >= 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster has reached its spending limit"
+          description: "Jobs wait until the next month, or until `workers.monthly_spending_limit` is raised."
+      - alert: SheafBudgetNear
+        expr: max by (namespace, tenant) (sheaf_budget_spent / sheaf_budget) >= 0.8 < 1
+        labels: {severity: info}
+        annotations:
+          summary: "The namespace {{ $labels.tenant }} has used 80% of its budget"
+          description: "`sheaf usage` shows its largest jobs."
+      - alert: SheafBudgetSpent
+        expr: max by (namespace, tenant) (sheaf_budget_spent / sheaf_budget) >= 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The namespace {{ $labels.tenant }} has spent its budget"
+          description: "Its work is rejected until the next month, or until `sheaf namespaces update` raises the budget."
+      - alert: SheafStoreUnavailable
+        expr: min by (namespace) (sheaf_store_available) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A coordinator cannot reach the store"
+          description: "Check the store and the network. The coordinator's log has the error under the code store_unavailable."
+      - alert: SheafJobsWaitForStore
+        expr: sum by (namespace) (sheaf_jobs_waiting_for_store) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs are waiting for a store that does not answer"
+          description: "`sheaf jobs list` names the store. The jobs continue when it answers."
   - name: sheaf-models
     rules:
       - alert: SheafServeErrors
