@@ -5,6 +5,7 @@
 //! pool is tried only after EC2 has refused every attempt, so a launch never gets two instances.
 
 pub(crate) mod api;
+pub(crate) mod console;
 pub(crate) mod instances;
 pub(crate) mod user_data;
 
@@ -16,7 +17,7 @@ use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 use crate::error::{ProviderError, ensure, require};
 use crate::file::ClusterFile;
-use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, LaunchedMachine, WorkerLaunch, WorkerProvider};
+use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, LaunchedMachine, MachineDiagnosis, WorkerLaunch, WorkerProvider};
 use api::{AwsClient, AwsRequest, open_bucket};
 use instances::{InstanceReservation, LIVE_STATES, MachineImage, describe_instances, list_instances, terminate_instances};
 
@@ -88,17 +89,30 @@ impl AwsProvider {
         let image = self.image.get_or_try_init(|| instances::describe_image(&self.client, &self.file.aws)).await;
         let image = image.map_err(ProviderError::without_effect)?;
         let name = format!("{}-{}", self.cluster_id, launch.id);
-        let tags = [(CLUSTER_TAG, self.cluster_id.as_str()), (LAUNCH_TAG, launch.id.as_str()), ("Name", name.as_str())];
+        let aws = &self.file.aws;
+        let tags =
+            aws.merge_tags(&[(CLUSTER_TAG, self.cluster_id.as_str()), (LAUNCH_TAG, launch.id.as_str()), ("Name", name.as_str())]);
         // A token has at most 64 characters, and must not be reused with other parameters.
         let token = Sha256::digest(format!("{name} {} {} {}", pool.instance_type, pool.subnet, pool.is_spot));
-        let request = instances::build_run_request(&self.file.aws, image, &tags)
+        let request = instances::build_run_request(aws, image)
+            .with_tags("instance", &tags)
+            .with_tags("volume", &tags)
+            .with("BlockDeviceMapping.1.Ebs.DeleteOnTermination", true)
             .with("ClientToken", format!("{token:x}"))
             .with("InstanceType", &pool.instance_type)
-            .with("SubnetId", &pool.subnet)
-            .with_list("SecurityGroupId", self.file.aws.security_groups.as_slice())
             .with("IamInstanceProfile.Name", &self.instance_profile)
             .with("InstanceInitiatedShutdownBehavior", "terminate")
             .with("UserData", user_data::encode_worker_data(&self.file, launch)?);
+        let request = if aws.public_workers {
+            request
+                .with("NetworkInterface.1.DeviceIndex", 0)
+                .with("NetworkInterface.1.AssociatePublicIpAddress", true)
+                .with("NetworkInterface.1.DeleteOnTermination", true)
+                .with("NetworkInterface.1.SubnetId", &pool.subnet)
+                .with_list("NetworkInterface.1.SecurityGroupId", aws.security_groups.as_slice())
+        } else {
+            request.with("SubnetId", &pool.subnet).with_list("SecurityGroupId", aws.security_groups.as_slice())
+        };
         if !pool.is_spot {
             return Ok(request);
         }
@@ -118,8 +132,7 @@ impl AwsProvider {
         if let Err(ProviderError::NoCapacity(reason)) = &result {
             *pool.refusal.lock().await = Some((Instant::now(), reason.clone()));
         }
-        let instance = result?.instances_set.item.pop();
-        let instance = instance.ok_or_else(|| ProviderError::Transient("RunInstances returned no instance".to_owned()))?;
+        let instance = result?.into_instance()?;
         let workers = &self.file.workers;
         let (market, price_per_hour) = match pool.is_spot {
             true => ("spot", workers.price_per_hour),
@@ -154,6 +167,18 @@ impl WorkerProvider for AwsProvider {
     /// EC2 states no limit. This allows five minutes for a delayed request, and five for eventual consistency.
     fn max_listing_delay(&self) -> Duration {
         Duration::from_secs(600)
+    }
+
+    async fn diagnose(&self, launch_id: &str) -> Result<MachineDiagnosis, ProviderError> {
+        let request = instances::describe_owned("DescribeInstances", &self.cluster_id)
+            .with_filter(&format!("tag:{LAUNCH_TAG}"), &[launch_id]);
+        let Some(instance) = list_instances(&self.client, &request).await?.pop() else { return Ok(MachineDiagnosis::default()) };
+        let status = if instance.is_started() { String::new() } else { instance.describe_state() };
+        match console::read_console(&self.client, &instance.instance_id).await {
+            Ok(log) => Ok(MachineDiagnosis { status, log }),
+            Err(error) if status.is_empty() => Err(error),
+            Err(error) => Ok(MachineDiagnosis { status: format!("{status}; {error}"), log: String::new() }),
+        }
     }
 
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {

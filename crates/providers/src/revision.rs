@@ -15,7 +15,8 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
     ("/workers", &["price_per_hour", "on_demand_price_per_hour", "monthly_spending_limit"]),
     ("/command", &["list", "terminate", "diagnose", "directory", "timeout"]),
     ("/kubernetes", &["context", "storage_class", "coordinator_pod", "ui_service", "endpoint", "credentials"]),
-    ("/aws", &["credentials", "program", "clients"]),
+    ("/aws", &["credentials", "program", "clients", "private", "coordinator_instance_profile"]),
+    ("/aws", &["policies", "permissions_boundary", "kms_keys", "read_only"]),
 ];
 
 impl ClusterFile {

@@ -64,6 +64,13 @@ impl AwsRequest {
         self
     }
 
+    pub(crate) fn with_optional(self, name: &str, value: Option<&str>) -> Self {
+        match value {
+            Some(value) => self.with(name, value),
+            None => self,
+        }
+    }
+
     pub(crate) fn with_list(self, name: &str, values: &[impl fmt::Display]) -> Self {
         values.iter().enumerate().fold(self, |request, (index, value)| request.with(&format!("{name}.{}", index + 1), value))
     }
@@ -77,12 +84,16 @@ impl AwsRequest {
     /// Tags an EC2 resource in the request that creates it, so that it never exists without its tags.
     pub(crate) fn with_tags(self, resource_type: &str, tags: &[(&str, &str)]) -> Self {
         let prefix = self.next_item("TagSpecification");
-        let mut request = self.with(&format!("{prefix}.ResourceType"), resource_type);
-        for (index, (key, value)) in tags.iter().enumerate() {
-            let tag = format!("{prefix}.Tag.{}", index + 1);
-            request = request.with(&format!("{tag}.Key"), key).with(&format!("{tag}.Value"), value);
+        self.with(&format!("{prefix}.ResourceType"), resource_type).with_pairs(&format!("{prefix}.Tag"), tags)
+    }
+
+    /// Adds a list of keys with values.
+    pub(crate) fn with_pairs(mut self, name: &str, pairs: &[(&str, &str)]) -> Self {
+        for (index, (key, value)) in pairs.iter().enumerate() {
+            let item = format!("{name}.{}", index + 1);
+            self = self.with(&format!("{item}.Key"), key).with(&format!("{item}.Value"), value);
         }
-        request
+        self
     }
 
     /// Returns the name of the first unused item of a list, such as `Filter.2`.
@@ -98,10 +109,10 @@ impl AwsRequest {
     }
 }
 
-/// A list in an EC2 response.
-#[derive(Deserialize)]
+/// A list in a response of EC2 or IAM.
+#[derive(Debug, Deserialize)]
 pub(crate) struct ItemSet<T> {
-    #[serde(default = "Vec::new")]
+    #[serde(default = "Vec::new", alias = "member")]
     pub(crate) item: Vec<T>,
 }
 
@@ -109,6 +120,28 @@ impl<T> Default for ItemSet<T> {
     fn default() -> Self {
         Self { item: Vec::new() }
     }
+}
+
+/// A page of the response to any of the `Describe` requests of EC2.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ResourcePage<T> {
+    #[serde(
+        alias = "addressesSet",
+        alias = "imagesSet",
+        alias = "instanceTypeOfferingSet",
+        alias = "instanceTypeSet",
+        alias = "networkInterfaceSet",
+        alias = "reservationSet",
+        alias = "routeTableSet",
+        alias = "securityGroupInfo",
+        alias = "subnetSet",
+        alias = "volumeSet",
+        alias = "vpcEndpointSet"
+    )]
+    set: ItemSet<T>,
+    #[serde(default)]
+    next_token: String,
 }
 
 /// An error response. EC2 nests the code in `Errors` and `Error`, IAM and STS in `Error`, and SSM not at all.
@@ -160,7 +193,7 @@ impl AwsError {
 
     /// Returns whether the error can mean that an earlier change has not propagated yet.
     fn may_be_stale(&self) -> bool {
-        let suffixes = [".NotFound", ".InUse", "NoSuchEntity", "DependencyViolation", "DeleteConflict", "IncorrectInstanceState"];
+        let suffixes = [".NotFound", "InUse", "NoSuchEntity", "DependencyViolation", "DeleteConflict", "IncorrectInstanceState"];
         // These have the general code `InvalidParameterValue`.
         let phrases = ["Invalid IAM Instance Profile", "has no associated IAM Roles", "is currently in use"];
         suffixes.into_iter().any(|suffix| self.code.ends_with(suffix))
@@ -174,9 +207,10 @@ impl From<AwsError> for ProviderError {
     }
 }
 
-/// Returns the settings of an S3 store in the cluster's region, in the format of `SHEAF_STORES`.
-pub(crate) fn build_store_settings(settings: &AwsSettings, credentials: &str) -> Value {
-    let mut store = json!({"credentials": credentials, "region": settings.region});
+/// Returns the settings of an S3 bucket, in the format of `SHEAF_STORES`.
+pub(crate) fn build_store_settings(settings: &AwsSettings, bucket: &str, credentials: &str) -> Value {
+    let region = settings.bucket_regions.get(bucket).unwrap_or(&settings.region);
+    let mut store = json!({"credentials": credentials, "region": region});
     if let Some(endpoint) = &settings.endpoint {
         store["endpoint"] = json!(endpoint);
         store["allow_http"] = json!(true);
@@ -193,10 +227,10 @@ pub(crate) fn split_s3_url(url: &str) -> Result<(&str, &str), ProviderError> {
 
 /// Opens the bucket of an S3 URL with the credentials that the cluster file selects.
 pub(crate) fn open_bucket(settings: &AwsSettings, url: &str) -> Result<AmazonS3, ProviderError> {
-    let store = build_store_settings(settings, settings.credentials.as_deref().unwrap_or("environment"));
+    let bucket = split_s3_url(url)?.0;
+    let store = build_store_settings(settings, bucket, settings.credentials.as_deref().unwrap_or("environment"));
     let store: StoreSettings = serde_json::from_value(store)?;
-    open_signed_bucket(split_s3_url(url)?.0, &store)
-        .map_err(|reason| ProviderError::Invalid(format!("`aws.credentials`: {reason}")))
+    open_signed_bucket(bucket, &store).map_err(|reason| ProviderError::Invalid(format!("`aws.credentials`: {reason}")))
 }
 
 #[derive(Debug)]
@@ -223,13 +257,40 @@ impl AwsClient {
         request.parse_response(&self.call(request).await?)
     }
 
+    /// Reads all pages of a `Describe` request of EC2. Even an empty page may have a successor.
+    pub(crate) async fn describe<T: DeserializeOwned>(&self, first_request: &AwsRequest) -> Result<Vec<T>, ProviderError> {
+        let mut items = Vec::new();
+        let mut request = first_request.clone();
+        loop {
+            let page: ResourcePage<T> = self.fetch(&request).await?;
+            items.extend(page.set.item);
+            if page.next_token.is_empty() {
+                return Ok(items);
+            }
+            request = first_request.clone().with("NextToken", page.next_token);
+        }
+    }
+
+    /// Requests a resource that a key of the cluster file names, and names that key if AWS refuses.
+    pub(crate) async fn check(&self, key: &str, request: &AwsRequest) -> Result<String, ProviderError> {
+        self.call(request).await.map_err(|failure| match failure.error {
+            ProviderError::Invalid(reason) => ProviderError::Invalid(format!("`{key}`: {reason}")),
+            other => other,
+        })
+    }
+
     /// Sends a request that depends on a recent change. The errors in `done_codes` mean that it has already taken effect.
     pub(crate) async fn apply(&self, request: &AwsRequest, done_codes: &[&str]) -> Result<(), ProviderError> {
+        self.call_after_change(request, done_codes).await.map(drop)
+    }
+
+    /// Like [`Self::apply`], but returns the response, which is empty after an error in `done_codes`.
+    pub(crate) async fn call_after_change(&self, request: &AwsRequest, done_codes: &[&str]) -> Result<String, ProviderError> {
         let mut timer = RetryTimer::new(PROPAGATION_PERIOD);
         loop {
             match self.call(request).await {
-                Ok(_) => return Ok(()),
-                Err(failure) if done_codes.contains(&failure.code.as_str()) => return Ok(()),
+                Ok(text) => return Ok(text),
+                Err(failure) if done_codes.contains(&failure.code.as_str()) => return Ok(String::new()),
                 Err(failure) if failure.may_be_stale() && timer.has_time_left() => timer.pause().await,
                 Err(failure) => return Err(failure.error),
             }

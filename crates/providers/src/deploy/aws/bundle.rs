@@ -1,13 +1,16 @@
 //! Host bundle: the archive with the program, the setup scripts and the systemd units, in `clusters/ID` of the store.
 
+use std::path::PathBuf;
+
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutPayload};
 use sha2::{Digest as _, Sha256};
 
 use crate::aws::api::split_s3_url;
+use crate::deploy::deployer::ProgressCallback;
 use crate::deploy::plan::ClusterPlan;
-use crate::error::{ProviderError, file_error};
+use crate::error::{ProviderError, ensure, file_error};
 use crate::process::current_program;
 
 /// Returns the name and the text of a file in a directory of `deploy`.
@@ -30,15 +33,13 @@ const HOST_FILES: [(&str, &str); 9] = [
     embed!("systemd", "sheaf-spot-watch.service"),
 ];
 
-pub(super) struct UploadedBundle {
-    pub(super) url: String,
-    pub(super) sha256: String,
-    /// EC2's name for the program's processor architecture, or `None` for a script.
-    pub(super) architecture: Option<&'static str>,
-}
-
 fn bundle_directory(plan: &ClusterPlan) -> String {
     format!("{}/clusters/{}", plan.store.trim_end_matches('/'), plan.id)
+}
+
+/// A bundle is named after its checksum, so it never replaces one that a running coordinator gives to its workers.
+pub(super) fn bundle_url(plan: &ClusterPlan) -> String {
+    format!("{}/{}.tar", bundle_directory(plan), plan.program)
 }
 
 fn object_path(url: &str) -> Result<Path, ProviderError> {
@@ -49,14 +50,10 @@ fn store_error(error: object_store::Error) -> ProviderError {
     ProviderError::Transient(format!("failed to access the store, whose bucket must exist in `aws.region`: {error}"))
 }
 
-/// Reads the field `e_machine` of an ELF header.
-fn find_architecture(program: &[u8]) -> Result<Option<&'static str>, ProviderError> {
-    match (program.starts_with(b"\x7fELF"), program.get(18).copied()) {
-        (true, Some(62)) => Ok(Some("x86_64")),
-        (true, Some(183)) => Ok(Some("arm64")),
-        _ if program.starts_with(b"#!") => Ok(None),
-        _ => Err(ProviderError::Invalid("set `aws.program` to a Linux build of this version of Sheaf".to_owned())),
-    }
+pub(super) fn read_program(plan: &ClusterPlan) -> Result<(PathBuf, Vec<u8>), ProviderError> {
+    let path = plan.file.aws.program.clone().map_or_else(current_program, Ok)?;
+    let program = std::fs::read(&path).map_err(file_error("read", &path))?;
+    Ok((path, program))
 }
 
 /// Returns a tar archive that depends only on the contents of its files.
@@ -75,17 +72,28 @@ fn build_archive(program: &[u8]) -> std::io::Result<Vec<u8>> {
     archive.into_inner()
 }
 
-/// Uploads the bundle under its checksum, so that it never replaces one that a running coordinator gives to its workers.
-pub(super) async fn upload_bundle(bucket: &AmazonS3, plan: &ClusterPlan) -> Result<UploadedBundle, ProviderError> {
-    let path = plan.file.aws.program.clone().map_or_else(current_program, Ok)?;
-    let program = std::fs::read(&path).map_err(file_error("read", &path))?;
-    let architecture = find_architecture(&program)?;
+/// Returns the checksum and the contents of the bundle.
+pub(super) fn build_bundle(plan: &ClusterPlan) -> Result<(String, Vec<u8>), ProviderError> {
+    let (path, program) = read_program(plan)?;
     let archive = build_archive(&program).map_err(file_error("archive", &path))?;
-    let sha256 = format!("{:x}", Sha256::digest(&archive));
-    let url = format!("{}/{sha256}.tar", bundle_directory(plan));
+    Ok((format!("{:x}", Sha256::digest(&archive)), archive))
+}
+
+/// Uploads the plan's bundle unless the store has it.
+pub(super) async fn upload_bundle(
+    bucket: &AmazonS3,
+    plan: &ClusterPlan,
+    progress: ProgressCallback,
+) -> Result<(), ProviderError> {
+    let url = bundle_url(plan);
     let location = object_path(&url)?;
-    bucket.put(&location, PutPayload::from(archive)).await.map_err(store_error)?;
-    Ok(UploadedBundle { url, sha256, architecture })
+    if list_bundles(bucket, plan).await?.iter().any(|object| object.location == location) {
+        return Ok(());
+    }
+    progress("uploading the program");
+    let (sha256, archive) = build_bundle(plan)?;
+    ensure(sha256 == plan.program, format!("{url} is missing, and the executable on this machine is another one"))?;
+    bucket.put(&location, PutPayload::from(archive)).await.map(drop).map_err(store_error)
 }
 
 pub(super) async fn list_bundles(bucket: &AmazonS3, plan: &ClusterPlan) -> Result<Vec<ObjectMeta>, ProviderError> {
@@ -93,13 +101,16 @@ pub(super) async fn list_bundles(bucket: &AmazonS3, plan: &ClusterPlan) -> Resul
     Ok(bucket.list_with_delimiter(Some(&prefix)).await.map_err(store_error)?.objects)
 }
 
-pub(super) async fn delete_bundles(bucket: &AmazonS3, plan: &ClusterPlan) -> Result<(), ProviderError> {
+pub(super) async fn delete_bundles(bucket: &AmazonS3, plan: &ClusterPlan, kept_url: Option<&str>) -> Result<(), ProviderError> {
+    let kept = kept_url.map(object_path).transpose()?;
     let objects = match list_bundles(bucket, plan).await {
         Err(error) if error.to_string().contains("NoSuchBucket") => Vec::new(),
         result => result?,
     };
     for object in objects {
-        bucket.delete(&object.location).await.map_err(store_error)?;
+        if kept.as_ref() != Some(&object.location) {
+            bucket.delete(&object.location).await.map_err(store_error)?;
+        }
     }
     Ok(())
 }

@@ -5,38 +5,14 @@ use std::net::Ipv4Addr;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::additions::ResourceAddition;
+use super::subnets::{VpcSubnet, find_subnets};
 use crate::aws::api::{AwsClient, AwsRequest, ItemSet};
 use crate::aws::instances::describe_owned;
 use crate::deploy::plan::ClusterPlan;
 use crate::error::{ProviderError, ensure};
 use crate::http::{RETRY_PERIOD, RetryTimer};
 use crate::provider::{CLUSTER_TAG, WORKER_PORT};
-
-/// The response to any of the `Describe` requests in this file. Without `MaxResults`, it has one page.
-#[derive(Deserialize)]
-struct ResourceList<T> {
-    #[serde(
-        rename = "subnetSet",
-        alias = "instanceTypeOfferingSet",
-        alias = "securityGroupInfo",
-        alias = "networkInterfaceSet",
-        alias = "addressesSet"
-    )]
-    set: ItemSet<T>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct VpcSubnet {
-    subnet_id: String,
-    vpc_id: String,
-    availability_zone: String,
-}
-
-#[derive(Deserialize)]
-struct TypeOffering {
-    location: String,
-}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -62,9 +38,11 @@ struct IpRange {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct NetworkInterface {
-    network_interface_id: String,
-    private_ip_address: String,
+pub(super) struct NetworkInterface {
+    pub(super) network_interface_id: String,
+    pub(super) private_ip_address: String,
+    #[serde(default)]
+    group_set: ItemSet<SecurityGroup>,
 }
 
 #[derive(Deserialize)]
@@ -78,15 +56,57 @@ struct ElasticAddress {
 
 /// The addresses of one coordinator.
 pub(super) struct MemberAddresses {
-    pub(super) interface_id: String,
-    pub(super) private_ip: String,
-    pub(super) client_ip: String,
+    pub(super) interface: NetworkInterface,
+    address: Option<ElasticAddress>,
+}
+
+impl MemberAddresses {
+    pub(super) fn client_ip(&self) -> &str {
+        self.address.as_ref().map_or(self.interface.private_ip_address.as_str(), |address| address.public_ip.as_str())
+    }
 }
 
 pub(super) struct ClusterNetwork {
+    group: SecurityGroup,
     pub(super) subnets: Vec<String>,
     pub(super) security_groups: Vec<String>,
     pub(super) members: Vec<MemberAddresses>,
+}
+
+impl ClusterNetwork {
+    pub(super) fn list_resource_ids(&self) -> Vec<String> {
+        let mut ids = vec![self.group.group_id.clone()];
+        for member in &self.members {
+            ids.push(member.interface.network_interface_id.clone());
+            ids.extend(member.address.as_ref().map(|address| address.allocation_id.clone()));
+        }
+        ids
+    }
+
+    /// Updates the rules of the cluster's security group, and the groups of the coordinators.
+    pub(super) async fn update_firewall(
+        &self,
+        client: &AwsClient,
+        plan: &ClusterPlan,
+        obsolete: &[ResourceAddition],
+    ) -> Result<(), ProviderError> {
+        for request in list_rule_changes(plan, &self.group, obsolete) {
+            client.apply(&request, &["InvalidPermission.Duplicate", "InvalidPermission.NotFound"]).await?;
+        }
+        for MemberAddresses { interface, .. } in &self.members {
+            let current: Vec<String> = interface.group_set.item.iter().map(|group| group.group_id.clone()).collect();
+            let mut groups = current.clone();
+            groups.retain(|id| !obsolete.contains(&ResourceAddition::SecurityGroup(id.clone())));
+            groups.extend(self.security_groups.iter().filter(|id| !current.contains(id)).cloned());
+            if groups != current {
+                let request = AwsRequest::ec2("ModifyNetworkInterfaceAttribute")
+                    .with("NetworkInterfaceId", &interface.network_interface_id)
+                    .with_list("SecurityGroupId", groups.as_slice());
+                client.apply(&request, &[]).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns the tag `Name` of a coordinator's resources.
@@ -105,8 +125,14 @@ pub(super) fn check_clients(clients: &[String]) -> Result<(), ProviderError> {
     Ok(())
 }
 
-async fn describe<T: DeserializeOwned>(client: &AwsClient, request: &AwsRequest) -> Result<Vec<T>, ProviderError> {
-    Ok(client.fetch::<ResourceList<T>>(request).await?.set.item)
+pub(super) async fn check_security_groups(client: &AwsClient, plan: &ClusterPlan, vpc: &str) -> Result<(), ProviderError> {
+    for id in &plan.file.aws.security_groups {
+        let request =
+            AwsRequest::ec2("DescribeSecurityGroups").with_filter("group-id", &[id.as_str()]).with_filter("vpc-id", &[vpc]);
+        let groups: Vec<SecurityGroup> = client.describe(&request).await?;
+        ensure(!groups.is_empty(), format!("`aws.security_groups`: {vpc} has no group with the ID `{id}`"))?;
+    }
+    Ok(())
 }
 
 /// Returns the resource that `search` finds, after creating it if there is none.
@@ -117,7 +143,7 @@ async fn find_or_create<T: DeserializeOwned + Send>(
     search: &AwsRequest,
     creation: &AwsRequest,
 ) -> Result<T, ProviderError> {
-    if let Some(resource) = describe::<T>(client, search).await?.pop() {
+    if let Some(resource) = client.describe::<T>(search).await?.pop() {
         return Ok(resource);
     }
     let error = match client.call_once(creation).await.map_err(ProviderError::from) {
@@ -127,7 +153,7 @@ async fn find_or_create<T: DeserializeOwned + Send>(
     };
     let mut timer = RetryTimer::new(RETRY_PERIOD);
     while timer.has_time_left() {
-        if let Some(resource) = describe::<T>(client, search).await?.pop() {
+        if let Some(resource) = client.describe::<T>(search).await?.pop() {
             return Ok(resource);
         }
         timer.pause().await;
@@ -135,55 +161,26 @@ async fn find_or_create<T: DeserializeOwned + Send>(
     Err(error)
 }
 
-/// Returns the file's subnets in its order, or else the default subnets whose zones offer the coordinators' instance type.
-pub(super) async fn find_subnets(
-    client: &AwsClient,
-    plan: &ClusterPlan,
-    instance_type: &str,
-) -> Result<Vec<VpcSubnet>, ProviderError> {
-    let ids = plan.file.aws.subnets.as_slice();
-    let request = AwsRequest::ec2("DescribeSubnets");
-    let request =
-        if ids.is_empty() { request.with_filter("default-for-az", &["true"]) } else { request.with_list("SubnetId", ids) };
-    let mut subnets: Vec<VpcSubnet> = describe(client, &request).await?;
-    ensure(!subnets.is_empty(), "the region has no default VPC; set `aws.subnets`")?;
-    ensure(subnets.iter().all(|subnet| subnet.vpc_id == subnets[0].vpc_id), "`aws.subnets` must belong to one VPC")?;
-    if ids.is_empty() {
-        let request = AwsRequest::ec2("DescribeInstanceTypeOfferings").with("LocationType", "availability-zone");
-        let offerings: Vec<TypeOffering> = describe(client, &request.with_filter("instance-type", &[instance_type])).await?;
-        subnets.retain(|subnet| offerings.iter().any(|offering| offering.location == subnet.availability_zone));
-        ensure(!subnets.is_empty(), format!("no default subnet offers {instance_type}; set another `coordinators.type`"))?;
-    }
-    subnets.sort_by_key(|subnet| (ids.iter().position(|id| *id == subnet.subnet_id), subnet.availability_zone.clone()));
-    Ok(subnets)
-}
-
-pub(super) async fn create_network(
-    client: &AwsClient,
-    plan: &ClusterPlan,
-    instance_type: &str,
-) -> Result<ClusterNetwork, ProviderError> {
-    let subnets = find_subnets(client, plan, instance_type).await?;
+/// Returns the cluster's network resources, after creating those that are missing.
+pub(super) async fn ensure_network(client: &AwsClient, plan: &ClusterPlan) -> Result<ClusterNetwork, ProviderError> {
+    let subnets = find_subnets(client, plan).await?;
     let creation = AwsRequest::ec2("CreateSecurityGroup")
         .with("GroupName", &plan.id)
         .with("GroupDescription", "Sheaf cluster")
         .with("VpcId", &subnets[0].vpc_id)
-        .with_tags("security-group", &[(CLUSTER_TAG, plan.id.as_str())]);
+        .with_tags("security-group", &plan.file.aws.merge_tags(&[(CLUSTER_TAG, plan.id.as_str())]));
     let group: SecurityGroup = find_or_create(client, &describe_owned("DescribeSecurityGroups", &plan.id), &creation).await?;
-    for request in list_rule_changes(plan, &group) {
-        client.apply(&request, &["InvalidPermission.Duplicate", "InvalidPermission.NotFound"]).await?;
-    }
-    let mut security_groups = vec![group.group_id];
+    let mut security_groups = vec![group.group_id.clone()];
     security_groups.extend_from_slice(&plan.file.aws.security_groups);
     let mut members = Vec::new();
     for index in 0..plan.file.coordinators.count {
         members.push(create_member(client, plan, index, &subnets[index % subnets.len()], &security_groups).await?);
     }
-    Ok(ClusterNetwork { subnets: subnets.into_iter().map(|subnet| subnet.subnet_id).collect(), security_groups, members })
+    Ok(ClusterNetwork { group, subnets: subnets.into_iter().map(|subnet| subnet.subnet_id).collect(), security_groups, members })
 }
 
-/// Returns the requests that open the cluster's ports to its own machines, and the coordinators' port to exactly `aws.clients`.
-fn list_rule_changes(plan: &ClusterPlan, group: &SecurityGroup) -> Vec<AwsRequest> {
+/// Returns the requests that open the cluster's ports to its own machines, and those for clients to exactly `aws.clients`.
+fn list_rule_changes(plan: &ClusterPlan, group: &SecurityGroup, obsolete: &[ResourceAddition]) -> Vec<AwsRequest> {
     let port = plan.file.coordinators.port;
     let clients = &plan.file.aws.clients;
     let rule = |action: &'static str, port: u16| {
@@ -194,14 +191,21 @@ fn list_rule_changes(plan: &ClusterPlan, group: &SecurityGroup) -> Vec<AwsReques
             .with("IpPermissions.1.ToPort", port)
     };
     let mut requests = Vec::new();
-    for permission in group.ip_permissions.item.iter().filter(|permission| permission.from_port == Some(i32::from(port))) {
-        for range in permission.ip_ranges.item.iter().filter(|range| !clients.contains(&range.cidr_ip)) {
-            requests.push(rule("RevokeSecurityGroupIngress", port).with("IpPermissions.1.IpRanges.1.CidrIp", &range.cidr_ip));
+    let client_ports: Vec<u16> = plan.file.ui.iter().map(|ui| ui.port).chain([port]).collect();
+    for permission in &group.ip_permissions.item {
+        let Some(port) = permission.from_port.and_then(|port| u16::try_from(port).ok()) else { continue };
+        let is_closed = obsolete.contains(&ResourceAddition::ClientPort(port));
+        for range in &permission.ip_ranges.item {
+            if is_closed || (client_ports.contains(&port) && !clients.contains(&range.cidr_ip)) {
+                requests.push(rule("RevokeSecurityGroupIngress", port).with("IpPermissions.1.IpRanges.1.CidrIp", &range.cidr_ip));
+            }
         }
     }
     // One duplicate would fail a whole request, so each rule has its own.
-    for block in clients {
-        requests.push(rule("AuthorizeSecurityGroupIngress", port).with("IpPermissions.1.IpRanges.1.CidrIp", block));
+    for port in client_ports {
+        for block in clients {
+            requests.push(rule("AuthorizeSecurityGroupIngress", port).with("IpPermissions.1.IpRanges.1.CidrIp", block));
+        }
     }
     for port in [port, WORKER_PORT] {
         requests.push(rule("AuthorizeSecurityGroupIngress", port).with("IpPermissions.1.Groups.1.GroupId", &group.group_id));
@@ -217,7 +221,7 @@ async fn create_member(
     security_groups: &[String],
 ) -> Result<MemberAddresses, ProviderError> {
     let name = member_name(plan, index);
-    let tags = [(CLUSTER_TAG, plan.id.as_str()), ("Name", name.as_str())];
+    let tags = plan.file.aws.merge_tags(&[(CLUSTER_TAG, plan.id.as_str()), ("Name", name.as_str())]);
     let search = describe_owned("DescribeNetworkInterfaces", &plan.id).with_filter("tag:Name", &[name.as_str()]);
     let creation = AwsRequest::ec2("CreateNetworkInterface")
         .with("ClientToken", &name)
@@ -225,23 +229,23 @@ async fn create_member(
         .with_list("SecurityGroupId", security_groups)
         .with_tags("network-interface", &tags);
     let interface: NetworkInterface = find_or_create(client, &search, &creation).await?;
-    let mut client_ip = interface.private_ip_address.clone();
-    if !plan.file.aws.private {
-        let search = describe_owned("DescribeAddresses", &plan.id).with_filter("tag:Name", &[name.as_str()]);
-        let creation = AwsRequest::ec2("AllocateAddress").with("Domain", "vpc").with_tags("elastic-ip", &tags);
-        let address: ElasticAddress = find_or_create(client, &search, &creation).await?;
-        if address.association_id.is_empty() {
-            let request =
-                AwsRequest::ec2("AssociateAddress").with("AllocationId", &address.allocation_id).with("AllowReassociation", true);
-            client.apply(&request.with("NetworkInterfaceId", &interface.network_interface_id), &[]).await?;
-        }
-        client_ip = address.public_ip;
+    if plan.file.aws.private {
+        return Ok(MemberAddresses { interface, address: None });
     }
-    Ok(MemberAddresses { interface_id: interface.network_interface_id, private_ip: interface.private_ip_address, client_ip })
+
+    let search = describe_owned("DescribeAddresses", &plan.id).with_filter("tag:Name", &[name.as_str()]);
+    let creation = AwsRequest::ec2("AllocateAddress").with("Domain", "vpc").with_tags("elastic-ip", &tags);
+    let address: ElasticAddress = find_or_create(client, &search, &creation).await?;
+    if address.association_id.is_empty() {
+        let request =
+            AwsRequest::ec2("AssociateAddress").with("AllocationId", &address.allocation_id).with("AllowReassociation", true);
+        client.apply(&request.with("NetworkInterfaceId", &interface.network_interface_id), &[]).await?;
+    }
+    Ok(MemberAddresses { interface, address: Some(address) })
 }
 
-pub(super) async fn delete_network(client: &AwsClient, plan: &ClusterPlan) -> Result<(), ProviderError> {
-    for address in describe::<ElasticAddress>(client, &describe_owned("DescribeAddresses", &plan.id)).await? {
+pub(super) async fn release_addresses(client: &AwsClient, plan: &ClusterPlan) -> Result<(), ProviderError> {
+    for address in client.describe::<ElasticAddress>(&describe_owned("DescribeAddresses", &plan.id)).await? {
         if !address.association_id.is_empty() {
             let request = AwsRequest::ec2("DisassociateAddress").with("AssociationId", &address.association_id);
             client.apply(&request, &["InvalidAssociationID.NotFound"]).await?;
@@ -249,11 +253,16 @@ pub(super) async fn delete_network(client: &AwsClient, plan: &ClusterPlan) -> Re
         let request = AwsRequest::ec2("ReleaseAddress").with("AllocationId", &address.allocation_id);
         client.apply(&request, &["InvalidAllocationID.NotFound"]).await?;
     }
-    for interface in describe::<NetworkInterface>(client, &describe_owned("DescribeNetworkInterfaces", &plan.id)).await? {
+    Ok(())
+}
+
+pub(super) async fn delete_network(client: &AwsClient, plan: &ClusterPlan) -> Result<(), ProviderError> {
+    release_addresses(client, plan).await?;
+    for interface in client.describe::<NetworkInterface>(&describe_owned("DescribeNetworkInterfaces", &plan.id)).await? {
         let request = AwsRequest::ec2("DeleteNetworkInterface").with("NetworkInterfaceId", &interface.network_interface_id);
         client.apply(&request, &["InvalidNetworkInterfaceID.NotFound"]).await?;
     }
-    for group in describe::<SecurityGroup>(client, &describe_owned("DescribeSecurityGroups", &plan.id)).await? {
+    for group in client.describe::<SecurityGroup>(&describe_owned("DescribeSecurityGroups", &plan.id)).await? {
         client
             .apply(&AwsRequest::ec2("DeleteSecurityGroup").with("GroupId", &group.group_id), &["InvalidGroup.NotFound"])
             .await?;

@@ -1,9 +1,12 @@
-//! IAM roles of the workers and the coordinators. A role and its instance profile have the same name.
+//! IAM roles of the workers and the coordinators. A role that `up` creates has an instance profile of the same name.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::aws::api::{AwsClient, AwsRequest, split_s3_url};
+use super::additions::ResourceAddition;
+use super::policies::{deny_authority, format_policy, list_coordinator_statements, list_data_statements};
+use crate::aws::api::{AwsClient, AwsRequest, ItemSet};
+use crate::deploy::deployer::ProgressCallback;
 use crate::deploy::plan::ClusterPlan;
 use crate::error::ProviderError;
 use crate::provider::CLUSTER_TAG;
@@ -22,106 +25,215 @@ struct CallerIdentity {
     account: String,
 }
 
+#[derive(Deserialize)]
+struct IamResponse {
+    #[serde(
+        alias = "GetInstanceProfileResult",
+        alias = "ListAttachedRolePoliciesResult",
+        alias = "ListInstanceProfilesForRoleResult",
+        alias = "ListRolePoliciesResult"
+    )]
+    result: IamResult,
+}
+
+/// The result of one of those requests, each of which sets one field.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct IamResult {
+    instance_profile: InstanceProfile,
+    attached_policies: ItemSet<IamResource>,
+    instance_profiles: ItemSet<InstanceProfile>,
+    policy_names: ItemSet<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct InstanceProfile {
+    instance_profile_name: String,
+    roles: ItemSet<IamResource>,
+}
+
+#[derive(Deserialize)]
+struct IamResource {
+    #[serde(rename = "Arn", alias = "PolicyArn")]
+    arn: String,
+}
+
 pub(super) async fn find_account(client: &AwsClient) -> Result<String, ProviderError> {
     let response: IdentityResponse = client.fetch(&AwsRequest::query("sts", "2011-06-15", "GetCallerIdentity")).await?;
     Ok(response.get_caller_identity_result.account)
 }
 
-pub(super) fn worker_role(plan: &ClusterPlan) -> String {
-    format!("{}-worker", plan.id)
+#[derive(Clone, Copy)]
+pub(super) enum MachineRole {
+    Worker,
+    Coordinator,
 }
 
-pub(super) fn coordinator_role(plan: &ClusterPlan) -> String {
-    format!("{}-coordinator", plan.id)
-}
+impl MachineRole {
+    /// Returns the name of the role that `up` creates unless the file names a profile.
+    fn own_name(self, plan: &ClusterPlan) -> String {
+        match self {
+            Self::Worker => format!("{}-worker", plan.id),
+            Self::Coordinator => format!("{}-coordinator", plan.id),
+        }
+    }
 
-pub(super) fn authority_parameter(plan: &ClusterPlan) -> String {
-    format!("/{}/authority", plan.id)
+    /// Returns the key and the value with which the file names an existing profile.
+    fn existing_profile(self, plan: &ClusterPlan) -> Option<(&'static str, &str)> {
+        let aws = &plan.file.aws;
+        Some(match self {
+            Self::Worker => ("aws.instance_profile", aws.instance_profile.as_deref()?),
+            Self::Coordinator => ("aws.coordinator_instance_profile", aws.coordinator_instance_profile.as_deref()?),
+        })
+    }
+
+    pub(super) fn profile(self, plan: &ClusterPlan) -> String {
+        self.existing_profile(plan).map_or_else(|| self.own_name(plan), |(_, name)| name.to_owned())
+    }
+
+    /// Returns the ARN of the role in the existing profile, if the file names one.
+    async fn find_existing_role(self, client: &AwsClient, plan: &ClusterPlan) -> Result<Option<String>, ProviderError> {
+        let Some((key, name)) = self.existing_profile(plan) else { return Ok(None) };
+        let request = iam("GetInstanceProfile").with("InstanceProfileName", name);
+        let mut response: IamResponse = request.parse_response(&client.check(key, &request).await?)?;
+        match response.result.instance_profile.roles.item.pop() {
+            Some(role) => Ok(Some(role.arn)),
+            None => Err(ProviderError::Invalid(format!("`{key}`: the instance profile {name} has no role; add one to it"))),
+        }
+    }
 }
 
 fn iam(action: &'static str) -> AwsRequest {
     AwsRequest::query("iam", "2010-05-08", action)
 }
 
-fn format_policy(mut statements: Vec<Value>) -> String {
-    for statement in &mut statements {
-        statement["Effect"] = json!("Allow");
-    }
-    json!({"Version": "2012-10-17", "Statement": statements}).to_string()
-}
-
-fn list_storage_statements(plan: &ClusterPlan) -> Result<Vec<Value>, ProviderError> {
-    let mut buckets = std::collections::BTreeSet::new();
-    let mut objects = Vec::new();
-    for location in plan.locations().iter().filter(|location| location.starts_with("s3://")) {
-        buckets.insert(format!("arn:aws:s3:::{}", split_s3_url(location)?.0));
-        let arn = location.trim_end_matches('/').replacen("s3://", "arn:aws:s3:::", 1);
-        objects.extend([format!("{arn}/*"), arn]);
-    }
-    let actions = ["s3:GetObject", "s3:GetObjectVersion", "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"];
-    // Without the right to list the whole bucket, S3 answers 403 instead of 404 for a missing object.
-    Ok(vec![json!({"Action": "s3:ListBucket", "Resource": buckets}), json!({"Action": actions, "Resource": objects})])
-}
-
-/// Returns the rights to launch, stop and terminate instances with this cluster's tag, and to read the certificate authority.
-fn list_coordinator_statements(plan: &ClusterPlan, account: &str) -> Vec<Value> {
-    let region = &plan.file.aws.region;
-    let instances = format!("arn:aws:ec2:{region}:{account}:instance/*");
-    let allow_if = |action: &str, resource: &str, key: &str, value: &str| json!({"Action": action, "Resource": resource, "Condition": {"StringEquals": {key: value}}});
-    let role = format!("arn:aws:iam::{account}:role/{}", worker_role(plan));
-    let parameter = format!("arn:aws:ssm:{region}:{account}:parameter{}", authority_parameter(plan));
-    vec![
-        json!({"Action": ["ec2:DescribeInstances", "ec2:DescribeImages"], "Resource": "*"}),
-        // A launch is also authorized against its image, subnet, volume and other resources.
-        json!({"Action": "ec2:RunInstances", "NotResource": "arn:aws:ec2:*:*:instance/*"}),
-        allow_if("ec2:RunInstances", &instances, &format!("aws:RequestTag/{CLUSTER_TAG}"), &plan.id),
-        allow_if("ec2:CreateTags", "*", "ec2:CreateAction", "RunInstances"),
-        allow_if("ec2:TerminateInstances", &instances, &format!("aws:ResourceTag/{CLUSTER_TAG}"), &plan.id),
-        allow_if("ec2:StopInstances", &instances, &format!("aws:ResourceTag/{CLUSTER_TAG}"), &plan.id),
-        allow_if("iam:PassRole", &role, "iam:PassedToService", "ec2.amazonaws.com"),
-        // An account's first spot request creates this role.
-        allow_if("iam:CreateServiceLinkedRole", "*", "iam:AWSServiceName", "spot.amazonaws.com"),
-        json!({"Action": "ssm:GetParameter", "Resource": parameter}),
-    ]
-}
-
-pub(super) async fn create_roles(client: &AwsClient, plan: &ClusterPlan) -> Result<(), ProviderError> {
-    let account = find_account(client).await?;
-    let mut statements = list_storage_statements(plan)?;
-    if let Some(name) = &plan.file.aws.connections_parameter {
-        let parameter = format!("arn:aws:ssm:{}:{account}:parameter/{}", plan.file.aws.region, name.trim_start_matches('/'));
-        statements.push(json!({"Action": "ssm:GetParameter", "Resource": parameter}));
-    }
-    create_role(client, plan, &worker_role(plan), statements.clone()).await?;
-    statements.extend(list_coordinator_statements(plan, &account));
-    create_role(client, plan, &coordinator_role(plan), statements).await
-}
-
-async fn create_role(client: &AwsClient, plan: &ClusterPlan, name: &str, statements: Vec<Value>) -> Result<(), ProviderError> {
-    let trust = format_policy(vec![json!({"Action": "sts:AssumeRole", "Principal": {"Service": "ec2.amazonaws.com"}})]);
-    let role = iam("CreateRole").with("RoleName", name).with("AssumeRolePolicyDocument", trust);
-    for request in [role, iam("CreateInstanceProfile").with("InstanceProfileName", name)] {
-        let request = request.with("Tags.member.1.Key", CLUSTER_TAG).with("Tags.member.1.Value", &plan.id);
-        client.apply(&request, &["EntityAlreadyExists"]).await?;
-    }
-    let policy = iam("PutRolePolicy").with("RoleName", name).with("PolicyName", POLICY_NAME);
-    client.apply(&policy.with("PolicyDocument", format_policy(statements)), &[]).await?;
-    // A profile holds one role, so a repetition exceeds its limit.
-    let link = iam("AddRoleToInstanceProfile").with("RoleName", name).with("InstanceProfileName", name);
-    client.apply(&link, &["EntityAlreadyExists", "LimitExceeded"]).await
-}
-
-pub(super) async fn delete_roles(client: &AwsClient, plan: &ClusterPlan) -> Result<(), ProviderError> {
-    for name in [worker_role(plan), coordinator_role(plan)] {
-        let requests = [
-            iam("RemoveRoleFromInstanceProfile").with("RoleName", &name).with("InstanceProfileName", &name),
-            iam("DeleteInstanceProfile").with("InstanceProfileName", &name),
-            iam("DeleteRolePolicy").with("RoleName", &name).with("PolicyName", POLICY_NAME),
-            iam("DeleteRole").with("RoleName", &name),
-        ];
-        for request in requests {
-            client.apply(&request, &["NoSuchEntity"]).await?;
+/// Checks that the profiles and the policies in the file exist.
+pub(super) async fn check_roles(client: &AwsClient, plan: &ClusterPlan) -> Result<(), ProviderError> {
+    MachineRole::Worker.find_existing_role(client, plan).await?;
+    MachineRole::Coordinator.find_existing_role(client, plan).await?;
+    let aws = &plan.file.aws;
+    for (key, arns) in
+        [("aws.policies", aws.policies.as_slice()), ("aws.permissions_boundary", aws.permissions_boundary.as_slice())]
+    {
+        for arn in arns {
+            client.check(key, &iam("GetPolicy").with("PolicyArn", arn)).await?;
         }
+    }
+    Ok(())
+}
+
+pub(super) async fn apply_roles(
+    client: &AwsClient,
+    plan: &ClusterPlan,
+    obsolete: &[ResourceAddition],
+) -> Result<(), ProviderError> {
+    let account = find_account(client).await?;
+    let mut statements = list_data_statements(plan, &account)?;
+    let worker_role = if let Some(arn) = MachineRole::Worker.find_existing_role(client, plan).await? {
+        arn
+    } else {
+        let name = MachineRole::Worker.own_name(plan);
+        let mut statements = statements.clone();
+        statements.push(deny_authority(plan, &account));
+        apply_role(client, plan, &name, statements, obsolete).await?;
+        format!("arn:aws:iam::{account}:role/{name}")
+    };
+    if MachineRole::Coordinator.existing_profile(plan).is_none() {
+        statements.extend(list_coordinator_statements(plan, &account, &worker_role));
+        apply_role(client, plan, &MachineRole::Coordinator.own_name(plan), statements, obsolete).await?;
+    }
+    Ok(())
+}
+
+async fn apply_role(
+    client: &AwsClient,
+    plan: &ClusterPlan,
+    name: &str,
+    statements: Vec<Value>,
+    obsolete: &[ResourceAddition],
+) -> Result<(), ProviderError> {
+    let aws = &plan.file.aws;
+    let role = |action: &'static str| iam(action).with("RoleName", name);
+    let profile = |action: &'static str| iam(action).with("InstanceProfileName", name);
+    let tags = aws.merge_tags(&[(CLUSTER_TAG, plan.id.as_str())]);
+    let boundary = aws.permissions_boundary.as_deref();
+
+    let trust = format_policy(vec![json!({"Action": "sts:AssumeRole", "Principal": {"Service": "ec2.amazonaws.com"}})]);
+    let creation = role("CreateRole").with("AssumeRolePolicyDocument", trust).with_optional("PermissionsBoundary", boundary);
+    for request in [creation, profile("CreateInstanceProfile")] {
+        client.apply(&request.with_pairs("Tags.member", &tags), &["EntityAlreadyExists"]).await?;
+    }
+    // A profile holds one role, so a repetition exceeds its limit.
+    client.apply(&profile("AddRoleToInstanceProfile").with("RoleName", name), &["EntityAlreadyExists", "LimitExceeded"]).await?;
+
+    let mut removals = Vec::new();
+    for addition in obsolete {
+        match addition {
+            ResourceAddition::Tag(key) => {
+                removals.extend(
+                    [role("UntagRole"), profile("UntagInstanceProfile")].map(|request| request.with("TagKeys.member.1", key)),
+                );
+            }
+            ResourceAddition::Policy(arn) => removals.push(role("DetachRolePolicy").with("PolicyArn", arn)),
+            ResourceAddition::PermissionsBoundary => removals.push(role("DeleteRolePermissionsBoundary")),
+            ResourceAddition::SecurityGroup(_) | ResourceAddition::ClientPort(_) => {}
+        }
+    }
+    for request in removals {
+        client.apply(&request, &["NoSuchEntity"]).await?;
+    }
+
+    let mut updates = Vec::from_iter(boundary.map(|arn| role("PutRolePermissionsBoundary").with("PermissionsBoundary", arn)));
+    updates.push(role("PutRolePolicy").with("PolicyName", POLICY_NAME).with("PolicyDocument", format_policy(statements)));
+    updates.extend(aws.policies.iter().map(|arn| role("AttachRolePolicy").with("PolicyArn", arn)));
+    if !aws.tags.is_empty() {
+        updates.extend([role("TagRole"), profile("TagInstanceProfile")].map(|request| request.with_pairs("Tags.member", &tags)));
+    }
+    for request in updates {
+        client.apply(&request, &[]).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the roles that `up` has created, including one that an existing profile has replaced since.
+pub(super) async fn delete_roles(
+    client: &AwsClient,
+    plan: &ClusterPlan,
+    progress: ProgressCallback,
+) -> Result<(), ProviderError> {
+    for role in [MachineRole::Worker, MachineRole::Coordinator] {
+        let name = role.own_name(plan);
+        match client.call(&iam("GetRole").with("RoleName", &name)).await {
+            Ok(_) => delete_role(client, &name).await?,
+            Err(failure) if failure.code == "NoSuchEntity" => {}
+            Err(failure) if failure.code == "AccessDenied" && role.existing_profile(plan).is_some() => {
+                progress(&format!("note: you may not read IAM roles; if an earlier `up` created {name}, it remains"));
+                continue;
+            }
+            Err(failure) => return Err(failure.into()),
+        }
+        client.apply(&iam("DeleteInstanceProfile").with("InstanceProfileName", &name), &["NoSuchEntity"]).await?;
+    }
+    Ok(())
+}
+
+/// IAM deletes only a role without policies and profiles, whoever has added them.
+async fn delete_role(client: &AwsClient, name: &str) -> Result<(), ProviderError> {
+    let role = |action: &'static str| iam(action).with("RoleName", name);
+    let mut requests = Vec::new();
+    for action in ["ListInstanceProfilesForRole", "ListAttachedRolePolicies", "ListRolePolicies"] {
+        let found = client.fetch::<IamResponse>(&role(action)).await?.result;
+        for profile in found.instance_profiles.item {
+            requests.push(role("RemoveRoleFromInstanceProfile").with("InstanceProfileName", profile.instance_profile_name));
+        }
+        requests
+            .extend(found.attached_policies.item.iter().map(|policy| role("DetachRolePolicy").with("PolicyArn", &policy.arn)));
+        requests.extend(found.policy_names.item.iter().map(|policy| role("DeleteRolePolicy").with("PolicyName", policy)));
+    }
+    requests.push(role("DeleteRole"));
+    for request in requests {
+        client.apply(&request, &["NoSuchEntity"]).await?;
     }
     Ok(())
 }
