@@ -70,6 +70,7 @@ jobs:
       - name: Extract the binary from the wheel
         run: unzip -j dist/*.whl '*/scripts/sheaf' -d dist
       - run: docker build -f deploy/Containerfile -t sheaf .
+      - run: docker run --rm --entrypoint python3 sheaf -c "import numpy, pyarrow, ensurepip"
       - name: Run a job on the Compose cluster
         working-directory: deploy/compose
         run: |
