@@ -14,7 +14,10 @@ case $action in
       --job-name="$SHEAF_CLUSTER_ID.$SHEAF_LAUNCH_ID" "$0" run "$@")
     echo "Slurm job $job"
     ;;
-  run) exec "${SHEAF_PROGRAM:-sheaf}" "$@" ;;
+  run)
+    eval "${SHEAF_WORKER_SETUP:-}"
+    exec "${SHEAF_PROGRAM:-sheaf}" "$@"
+    ;;
   list)
     # In a pipeline, a failure of squeue would look like an empty list. --all includes hidden partitions.
     names=$(squeue --me --all --noheader --format=%j)

@@ -30,10 +30,11 @@ flock --wait 1 9 || exit 75
 id=$1
 export SHEAF_JOIN_TOKEN="$2"
 [ -z "$3" ] || export SHEAF_CONNECTIONS="$3"
-shift 3
+setup=$4
+shift 4
 command -v "$1" >/dev/null || { echo "$1 is not installed" >&2; exit 1; }
 : >worker
-nohup "$@" </dev/null >log 2>&1 &
+(trap "" HUP; eval "$setup"; exec "$@") </dev/null >log 2>&1 &
 echo "$id $!" >worker'
 show='if flock --shared --nonblock lock true; then echo; else cut -d " " -f 1 worker; fi'
 stop='read -r id pid <worker || exit 0
@@ -58,7 +59,7 @@ case $action in
     for host in $(hosts_with ""); do
       code=0
       remote "$host" "$start" "$SHEAF_LAUNCH_ID" "$SHEAF_JOIN_TOKEN" "${SHEAF_CONNECTIONS:-}" \
-        "${SHEAF_PROGRAM:-sheaf}" "$@" || code=$?
+        "${SHEAF_WORKER_SETUP:-}" "${SHEAF_PROGRAM:-sheaf}" "$@" || code=$?
       # After any other failure, the worker may be running, so no other host is tried.
       [ $code -eq 75 ] || { echo "$host"; exit $code; }
     done

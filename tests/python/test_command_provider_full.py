@@ -32,7 +32,7 @@ class CommandProvider(ManagedClusterCase):
         # This name must reach the workers unchanged.
         file = read_example(name) | {"store": "Ada's $store", "allow": [str(self.data)]}
         file["coordinators"]["host"] = "127.0.0.1"
-        file["workers"] |= SMALL_WORKERS
+        file["workers"] |= SMALL_WORKERS | {"setup": [f"touch '{self.folder}/set up'"]}
         file["command"]["environment"] |= {"SHEAF_PROGRAM": PROGRAM, **environment}
         return file
 
@@ -41,12 +41,13 @@ class CommandProvider(ManagedClusterCase):
 
     def check_scaling(self, file):
         """Runs a job on the empty cluster, and then asks for three workers where two fit."""
-        self.up(file)
+        self.up(file, "--no-trial")
         self.assertEqual(self.count_workers(), 0)
         self.check_job()
+        self.assertTrue((self.folder / "set up").exists())
         wait_for(lambda: self.count_workers() == 0)
         file["workers"] |= {"min": 3, "max": 3}
-        self.up(file)
+        self.up(file, "--no-trial")
         self.wait_for_workers(2)
 
     def test_slurm(self):
