@@ -42,7 +42,7 @@ PACKAGES = {
     "cloud": "moto[ec2,s3,ssm]==5.2.7 boto3==1.45.11 botocore==1.45.11 flask flask-cors pyyaml requests",
     # The reference for Iceberg tables, and a client that reads them.
     "iceberg": "pyiceberg[sql-sqlite,pyiceberg-core] fastavro boto3 pyspark-client",
-    "kubernetes": "pyyaml requests",
+    "kubernetes": "numpy pyarrow pyyaml requests",
     "databases": "adbc-driver-postgresql adbc-driver-sqlite deltalake pyspark-client",
     "lightning": "lightning numpy pandas pyarrow requests safetensors",
 }

@@ -27,7 +27,14 @@ SERVER_FLAGS = f"""--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1
     --tls-cert-file=api.pem --tls-private-key-file=api.key --token-auth-file=tokens.csv --authorization-mode=RBAC
     --service-account-key-file=api.pem --service-account-signing-key-file=api.key --service-account-issuer={URL}"""
 MANAGER_FLAGS = """--kubeconfig=kubeconfig --leader-elect=false --secure-port=0
-    --controllers=statefulset,garbagecollector,serviceaccount,pvc-protection,resourcequota"""
+    --controllers=statefulset,garbagecollector,serviceaccount,pvc-protection,resourcequota,clusterrole-aggregation"""
+# Sheaf's `kubectl` is only an administrator of the namespace. While the file `seen` exists, it kills its caller after
+# each command that it has not run before.
+KUBECTL = f"""case "$*" in
+  *port-forward*) SHEAF_PROGRAM={PROGRAM} exec {sys.executable} -B {mock_kubelet.__file__} "$@" ;;
+esac
+{TOOLS}/kubectl --token=operator "$@" || exit
+if [ -e ~/seen ] && ! grep -qxFe "$*" ~/seen; then echo "$*" >>~/seen; kill -KILL $PPID; fi"""
 
 
 class KubernetesCase(ManagedClusterCase):
@@ -37,17 +44,18 @@ class KubernetesCase(ManagedClusterCase):
         self.kubectl("create namespace sheaf")
         self.kubectl("label namespace sheaf pod-security.kubernetes.io/enforce=restricted")
         wait_for(lambda: self.call("GET", "serviceaccounts")["items"])
-        forward = f'SHEAF_PROGRAM={PROGRAM} exec {sys.executable} -B {mock_kubelet.__file__} "$@"'
-        write_script(
-            self.folder / "kubectl", f'case "$*" in *port-forward*) {forward};; esac\nexec {TOOLS}/kubectl "$@"'
-        )
+        self.kubectl("create rolebinding operator --clusterrole=admin --user=operator")
+        wait_for(lambda: "pods/log" in self.kubectl("get clusterrole admin --output=json"))
+        write_script(self.folder / "kubectl", KUBECTL)
         self.environment["PATH"] = f"{self.folder}:{self.environment['PATH']}"
-        self.enterContext(repeating(mock_kubelet.MockKubelet(self.folder, self.call).update))
+        self.session.post(f"{URL}/api/v1/nodes", json=mock_kubelet.NODE).raise_for_status()
+        self.kubelet = self.enterContext(mock_kubelet.MockKubelet(self.folder, self.call).running())
+        self.enterContext(repeating(self.kubelet.update))
 
     def start_control_plane(self):
         self.sheaf("pki init")
         self.sheaf("pki issue --role coordinator --name api --host 127.0.0.1")
-        (self.folder / "tokens.csv").write_text("dummy,admin,1,system:masters\n")
+        (self.folder / "tokens.csv").write_text("dummy,admin,1,system:masters\noperator,operator,2\n")
         config = {
             "clusters": [{"name": "test", "cluster": {"server": URL, "certificate-authority": "ca.pem"}}],
             "users": [{"name": "test", "user": {"token": "dummy"}}],
@@ -87,10 +95,10 @@ class KubernetesCase(ManagedClusterCase):
         spec = {"containers": [{"name": "other", "image": "other", "securityContext": security}]}
         self.assertEqual(self.call("POST", "pods", {"metadata": metadata, "spec": spec})["kind"], "Pod")
 
-    def build_file(self):
+    def build_file(self, count=3):
         file = read_example("kubernetes") | {"store": "/shared/store", "allow": ["/shared/data"]}
         file["workers"] |= SMALL_WORKERS
-        file["coordinators"] |= PATIENT_COORDINATORS
+        file["coordinators"] |= PATIENT_COORDINATORS | {"count": count}
         file["kubernetes"]["container"] = {"volumeMounts": [{"name": "shared", "mountPath": "/shared"}]}
         file["kubernetes"]["pod"] = {"volumes": [{"name": "shared", "persistentVolumeClaim": {"claimName": "shared"}}]}
         return file

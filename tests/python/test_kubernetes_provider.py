@@ -12,7 +12,7 @@ class KubernetesLaunch(KubernetesCase):
         file = self.build_file()
         file["coordinators"]["count"] = 1
         file["workers"] |= {"max": 1, "idle": "1h"}
-        self.up(file)
+        self.up(file, "--no-trial")
         self.assertEqual(self.list_workers(), [])
         self.check_job("/shared/data/rows.csv")
         self.assertEqual(len(self.list_workers()), 1)

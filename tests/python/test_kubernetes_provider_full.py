@@ -27,7 +27,7 @@ class KubernetesProvider(KubernetesCase):
         file["kubernetes"]["worker_pod"] = {"nodeSelecter": {"pool": "spot"}}
         self.assertIn('unknown field "spec.nodeSelecter"', self.up(file, codes=(1,)).stderr)
         file["kubernetes"]["worker_pod"] = {"nodeSelector": {"pool": "spot"}}
-        self.up(file)
+        self.up(file, "--no-trial")
         self.assertEqual(self.list_workers(), [])
         self.check_job("/shared/data/rows.csv")
         wait_for(lambda: not self.list_workers())

@@ -344,6 +344,18 @@ fn provider_command_from_up_to_down() {
 
 #[test]
 #[ignore = "full tier"]
+fn provider_scripts_for_google_cloud_and_azure_from_up_to_down() {
+    passes_with(cloud_python(), "test_cloud_scripts_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn provider_kubernetes_changes_from_up_to_down() {
+    passes_with_conda("kubernetes", "test_kubernetes_changes_full");
+}
+
+#[test]
+#[ignore = "full tier"]
 fn provider_kubernetes_from_up_to_down() {
     passes_with_conda("kubernetes", "test_kubernetes_provider_full");
 }
