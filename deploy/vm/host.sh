@@ -62,11 +62,13 @@ start() {
   systemctl restart "$1"
 }
 
-# wait_until_ready ROLE: exits with 1 if the role's unit fails, and with 7 if it is not ready in time.
+# wait_until_ready ROLE: exits with 1 if the role's unit fails or a coordinator keeps crashing, and with 7 if it is not
+# ready in time.
 wait_until_ready() {
   deadline=$(($(date +%s) + ${SHEAF_JOIN_SECONDS:-300}))
   until reason=$(/usr/local/bin/sheaf health --admin $admin 2>&1); do
-    if systemctl is-failed "sheaf-$1.service" >/dev/null; then
+    restarts=$(systemctl show "sheaf-$1.service" --property=NRestarts --value)
+    if systemctl is-failed "sheaf-$1.service" >/dev/null || { [ "$1" = coordinator ] && [ "${restarts:-0}" -ge 20 ]; }; then
       say "the $1 has exited; see journalctl -u sheaf-$1 for the reason"
       exit 1
     elif [ "$(date +%s)" -ge "$deadline" ]; then

@@ -13,7 +13,7 @@ printf 'root:x:0:0::/:/bin/sh\nsheaf:x:0:0::/:/bin/sh\n' >"$etc/passwd"
 printf 'root:x:0:\nsheaf:x:0:\n' >"$etc/group"
 echo '127.0.0.1 localhost' >"$etc/hosts"
 echo 'hosts: files' >"$etc/nsswitch.conf"
-cp "$(dirname "$0")/systemctl" "$HOST_FOLDER/bin"
+cp "$(dirname "$0")/systemctl" "$(dirname "$0")/journalctl" "$HOST_FOLDER/bin"
 mount -n --bind "$HOST_FOLDER/bin" /usr/local/bin
 mount -n --bind "$etc" /etc
 # The scripts under test call `systemctl poweroff`, which must never reach the real one.

@@ -247,7 +247,19 @@ impl ClusterDeployer for AwsDeployer {
         let machine = CoordinatorMachine::find(&client, plan, index).await?;
         Ok(match machine.find_boot_outcome(&client).await? {
             BootOutcome::Failed(reason) => Some(reason),
-            BootOutcome::Unfinished | BootOutcome::Succeeded => None,
+            BootOutcome::Normal | BootOutcome::Late(_) => None,
+        })
+    }
+
+    async fn explain_delay(&self, plan: &ClusterPlan, index: usize) -> Result<Option<String>, ProviderError> {
+        let (client, _) = connect(plan)?;
+        let machine = CoordinatorMachine::find(&client, plan, index).await?;
+        if let BootOutcome::Late(reason) = machine.find_boot_outcome(&client).await? {
+            return Ok(Some(reason));
+        }
+        Ok(match machine.instance {
+            Some(instance) => (!instance.is_started()).then(|| instance.describe_state()),
+            None => Some("its instance has been terminated".to_owned()),
         })
     }
 

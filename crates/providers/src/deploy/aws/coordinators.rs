@@ -43,8 +43,10 @@ struct AttributeValue {
 }
 
 pub(super) enum BootOutcome {
-    Unfinished,
-    Succeeded,
+    /// The boot is under way or has succeeded.
+    Normal,
+    /// The boot script has stopped waiting, but the coordinator may still join its group.
+    Late(String),
     Failed(String),
 }
 
@@ -82,16 +84,18 @@ impl CoordinatorMachine {
     }
 
     pub(super) async fn find_boot_outcome(&self, client: &AwsClient) -> Result<BootOutcome, ProviderError> {
-        let Some(instance) = &self.instance else { return Ok(BootOutcome::Unfinished) };
-        let Some(boot_id) = instance.tag(BOOT_TAG) else { return Ok(BootOutcome::Unfinished) };
+        let Some(instance) = &self.instance else { return Ok(BootOutcome::Normal) };
+        let Some(boot_id) = instance.tag(BOOT_TAG) else { return Ok(BootOutcome::Normal) };
         let console = read_console(client, &instance.instance_id).await?;
         let log = console.split_once(&format!("boot {boot_id} started")).map_or(console.as_str(), |(_, rest)| rest);
-        Ok(match log.rsplit_once(&format!("boot {boot_id} ended with status ")) {
-            Some((_, status)) if status.starts_with('0') => BootOutcome::Succeeded,
-            Some((log, status)) if !status.is_empty() => {
-                BootOutcome::Failed(format!("the console of {} says:\n{}", instance.instance_id, log.trim()))
-            }
-            _ => BootOutcome::Unfinished,
+        let Some((log, status)) = log.rsplit_once(&format!("boot {boot_id} ended with status ")) else {
+            return Ok(BootOutcome::Normal);
+        };
+        let reason = format!("the console of {} says:\n{}", instance.instance_id, log.trim());
+        Ok(match status.lines().next() {
+            None | Some("0") => BootOutcome::Normal,
+            Some("7") => BootOutcome::Late(reason),
+            Some(_) => BootOutcome::Failed(reason),
         })
     }
 
@@ -173,11 +177,6 @@ impl<'a> CoordinatorLaunch<'a> {
         let client = self.client;
         let user_data = self.encode_user_data()?;
         let machine = CoordinatorMachine::find(client, self.plan, self.index).await?;
-        let is_current = machine.status().revision.as_ref() == Some(&self.revision);
-        if is_current && matches!(machine.find_boot_outcome(client).await?, BootOutcome::Unfinished) {
-            return Ok(());
-        }
-
         machine.protect_disk(client).await?;
         let CoordinatorMachine { mut instance, disk } = machine;
         let has_disk = disk.is_some();
