@@ -82,6 +82,15 @@ class Calibration(package_case.Case):
         for _, region in rows.groupby("region"):
             self.assertAlmostEqual(measure(region)["interval_coverage"], 0.9, delta=0.05)
 
+    def test_a_log_normal_target_is_covered_at_every_size(self):
+        random = np.random.default_rng(4)
+        old, new = (rows.assign(x=random.normal(size=len(rows))) for rows in (ROWS, NEW))
+        old, new = (rows.assign(y=np.exp(2 * rows["x"] + random.normal(size=len(rows)))) for rows in (old, new))
+        rows = new.join(run(old, roles={"target_transform": "log"}).model.predict(new))
+        assert_allclose(rows[BOUNDS[0]] * rows[BOUNDS[1]], rows["prediction"] ** 2)
+        assert_allclose(np.log(rows[BOUNDS[1]] / rows["prediction"]).mean(), stats.norm.ppf(0.95), rtol=0.1)
+        self.assertGreater(measure(rows.nlargest(80, "prediction"))["interval_coverage"], 0.78)
+
     def test_a_model_without_training_error_in_full_tier(self):
         tree = {"algorithm": "decision_tree", "task": "regression", "max_depth": 30, "min_samples_leaf": 1}
         rows = self.assert_calibrated(run(train=tree, features=None, roles={"target_transform": "log"}), adapts=False)

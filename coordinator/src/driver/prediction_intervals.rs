@@ -150,7 +150,13 @@ impl IntervalFitter<'_> {
     /// Returns the intervals that follow from the scores of the calibration rows, unless there are too few.
     fn calibrate(&self, scores: &ConformityScores, scale: Option<TreeModel>) -> Option<FittedIntervals> {
         let quantile = scores.find_quantile(self.level)?;
-        let intervals = ConformalIntervals { level: self.level, scale, quantile, is_non_negative: !scores.has_negative_target };
+        let intervals = ConformalIntervals {
+            level: self.level,
+            scale,
+            quantile,
+            is_non_negative: !scores.has_negative_target,
+            transform: self.job.columns.target_transform,
+        };
         Some(FittedIntervals { intervals, calibration_rows: scores.rows })
     }
 
@@ -182,6 +188,8 @@ impl IntervalFitter<'_> {
         let (pipeline, model) = &self.models[fold];
         let mut encoding = HoldoutEvaluator::new(self.job, fold as u32).encoding(pipeline);
         encoding.add_auxiliary(AuxiliaryColumn::SamplingKey(self.key.clone()));
-        (encoding, ResidualSpec { model: model.clone(), final_schema: self.final_schema.clone(), part, seed: self.job.seed })
+        let final_schema = self.final_schema.clone();
+        let transform = self.job.columns.target_transform;
+        (encoding, ResidualSpec { model: model.clone(), final_schema, part, seed: self.job.seed, transform })
     }
 }

@@ -7,6 +7,7 @@ use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
 use sheaf_numeric::hash::salted_bits;
 use sheaf_numeric::philox::{RandomStream, uniform};
 use sheaf_numeric::simd::SimdLevel;
+use sheaf_numeric::target_transform::TargetTransform;
 
 use crate::model::Model;
 use crate::model::scale_inputs::ScaleInputs;
@@ -33,6 +34,8 @@ pub struct ResidualSpec {
     pub part: HoldoutPart,
     /// The seed for halving and sampling the rows.
     pub seed: u64,
+    /// The transform after which targets and predictions are compared.
+    pub transform: Option<TargetTransform>,
 }
 
 /// Rows with their predictions and absolute residuals, which are not finite if the model cannot score a row.
@@ -48,6 +51,7 @@ pub(super) struct ResidualReader {
     pub inputs: ScaleInputs,
     part: HoldoutPart,
     seed: u64,
+    transform: Option<TargetTransform>,
 }
 
 impl ResidualReader {
@@ -56,7 +60,13 @@ impl ResidualReader {
         schema.features.pop();
         spec.model.check(&schema)?;
         let inputs = ScaleInputs::new(&spec.final_schema, &schema);
-        Ok(Self { scorer: spec.model.kind().create_scorer(simd, &schema), inputs, part: spec.part, seed: spec.seed })
+        Ok(Self {
+            scorer: spec.model.kind().create_scorer(simd, &schema),
+            inputs,
+            part: spec.part,
+            seed: spec.seed,
+            transform: spec.transform,
+        })
     }
 
     /// Scores a random `fraction` of the part's rows that have a positive weight. Returns `None` if there are none.
@@ -74,7 +84,8 @@ impl ResidualReader {
         }
         let features = shard.with_columns(columns.to_vec()).take_rows(&rows, DataSplit::Validation);
         let predictions = self.scorer.predict(&features, 0..rows.len());
-        let errors = features.target.as_ref()?.iter().zip(&predictions).map(|(y, f)| (y - f).abs());
+        let transform = |value: &f64| self.transform.map_or(*value, |transform| transform.apply(*value));
+        let errors = features.target.as_ref()?.iter().zip(&predictions).map(|(y, f)| (transform(y) - transform(f)).abs());
         let residuals = errors.enumerate().map(|(row, error)| error / self.scorer.error_unit(&features, row)).collect();
         Some(ResidualRows { features, predictions, residuals })
     }

@@ -1,7 +1,8 @@
 //! Conformal regression model: a regression model together with its prediction intervals.
 //!
 //! The interval of a row is `prediction ± quantile · scale`. The *scale model* predicts the size of the row's error from
-//! its dense features and its prediction. [`crate::conformal`] fits the scale model and the quantile.
+//! its dense features and its prediction. [`crate::conformal`] fits the scale model and the quantile. With a target
+//! transform, the interval is computed on the transformed scale.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,6 +14,7 @@ use sheaf_learn_core::model_kind::{FeatureImportance, ModelKind, ModelScorer, ch
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
+use sheaf_numeric::target_transform::TargetTransform;
 use sheaf_trees::model::TreeModel;
 
 use super::Model;
@@ -33,6 +35,9 @@ pub struct ConformalIntervals {
     pub quantile: f64,
     /// Whether no target was negative. The interval of a non-negative prediction then ends at 0.
     pub is_non_negative: bool,
+    /// The transform after which the residuals were measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transform: Option<TargetTransform>,
 }
 
 /// A regression model with prediction intervals.
@@ -69,6 +74,7 @@ struct ConformalScorer {
     scale: Option<Box<dyn ModelScorer>>,
     quantile: f64,
     is_non_negative: bool,
+    transform: Option<TargetTransform>,
 }
 
 impl ModelScorer for ConformalScorer {
@@ -93,8 +99,12 @@ impl ModelScorer for ConformalScorer {
         let scales = scales.into_iter().zip(rows).map(|(scale, row)| scale * self.point.error_unit(shard, row));
         let compute_bounds = |(prediction, scale): (&f64, f64)| {
             let radius = self.quantile * scale;
-            let radius_below = if self.is_non_negative && *prediction >= 0.0 { radius.min(*prediction) } else { radius };
-            (prediction - radius_below, prediction + radius)
+            let [lower, upper] = [-radius, radius].map(|offset| match self.transform {
+                Some(transform) if radius != 0.0 => transform.invert(transform.apply(*prediction) + offset),
+                _ => prediction + offset,
+            });
+            let ends_at_zero = self.is_non_negative && *prediction >= 0.0;
+            (if ends_at_zero { lower.max(0.0) } else { lower }, upper)
         };
         let (lower, upper): (Vec<f64>, Vec<f64>) = predictions.iter().zip(scales).map(compute_bounds).unzip();
         Some([lower, upper])
@@ -124,6 +134,7 @@ impl ModelKind for ConformalModel {
             inputs,
             quantile: self.intervals.quantile,
             is_non_negative: self.intervals.is_non_negative,
+            transform: self.intervals.transform,
         })
     }
 
