@@ -5,6 +5,8 @@ use serde_json::json;
 use sheaf_errors::JobError;
 use sheaf_job::forecast::{COLUMN_PREFIX, ForecastSpec};
 use sheaf_learn_core::program::ProgramSpec;
+use sheaf_sql::sql::PlannedQuery;
+use sheaf_sql::sql::scoring::target_leakage::{TargetReach, trace_target_reach};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowPredicate};
 use crate::features::FeatureType;
@@ -33,6 +35,38 @@ pub(crate) fn check_series_columns(forecast: &ForecastSpec, series: &Schema) -> 
         return Err(JobError::at("forecast", message).hint("rename it in `prepare`"));
     }
     Ok(())
+}
+
+/// Rejects known columns that the query computes from the target after the origin. Returns warnings about other columns
+/// that may read those values.
+pub(crate) fn check_target_leakage(
+    forecast: &ForecastSpec,
+    ignored: &[String],
+    query: &PlannedQuery,
+) -> Result<Vec<String>, JobError> {
+    let target = &forecast.target;
+    let horizon = forecast.examples.horizon;
+    let mut warnings = Vec::new();
+    for (name, reach) in trace_target_reach(&query.plan, target, horizon as u64) {
+        match (forecast.known.contains(&name), reach) {
+            (true, TargetReach::Recent | TargetReach::Future) => {
+                let message = format!("`{name}` is computed from the target `{target}`, so it is not known in advance");
+                let hint =
+                    format!("remove it from `known` to use its value at the origin, or use a lag of at least {horizon} rows");
+                return Err(JobError::at("forecast.known", message).hint(hint));
+            }
+            (true, TargetReach::Unknown) => warnings.push(format!(
+                "forecast.known: `{name}` is computed from the same table columns as the target `{target}`; unless it reads only \
+                 targets that are at least {horizon} periods older than its row, the backtests are too optimistic"
+            )),
+            (false, TargetReach::Future) if !ignored.contains(&name) => warnings.push(format!(
+                "forecast: `{name}` is computed from later values of the target `{target}`, so the backtests are too optimistic; \
+                 end its window at the current row, or list it in `columns.ignore`"
+            )),
+            _ => {}
+        }
+    }
+    Ok(warnings)
 }
 
 /// Returns the request for some columns of the first `limit` rows that satisfy an SQL predicate, as strings.

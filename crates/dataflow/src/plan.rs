@@ -23,6 +23,7 @@ use sheaf_formats::source::{DatasetSource, StoredView};
 use sheaf_formats::table::{self, OpenTable};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_job::Job;
+use sheaf_job::forecast::ForecastSpec;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::models::with_model_functions;
 use sheaf_sql::open_table::{self, PruningQuery};
@@ -44,15 +45,33 @@ pub const MATERIALIZED_SPLIT_WARNING: &str =
 #[inline(never)]
 pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
-        if let (Some(forecast), Some(mut series_job)) = (&job.forecast, job.series_job()) {
-            // The key is derived from the forecast's columns, whose errors are more specific.
-            series_job.columns.key.clear();
-            let series = plan(&series_job, execution, now_ns).await?;
-            crate::forecast::check_series_columns(forecast, &series.schema)?;
-        }
+        let (Some(forecast), Some(mut series_job)) = (job.forecast.as_deref(), job.series_job()) else {
+            return plan_rows(job, None, execution, now_ns).await;
+        };
+        // The key is derived from the forecast's columns, whose errors are more specific.
+        series_job.columns.key.clear();
+        let is_training = job.train.is_some() && job.model.is_none() && job.scoring.is_none();
+        let series = plan_rows(&series_job, is_training.then_some(forecast), execution, now_ns).await?;
+        crate::forecast::check_series_columns(forecast, &series.schema)?;
+
+        let mut examples = plan_rows(job, None, execution, now_ns).await?;
+        // A warning starts with its path. Both plans have those of the other sections.
+        examples.warnings.extend(series.warnings.into_iter().filter(|warning| warning.starts_with("forecast")));
+        Ok(examples)
+    })
+}
+
+/// Plans the prepared rows. If they are the series on which a `forecast` is trained, they are checked for leakage.
+fn plan_rows<'a>(
+    job: &'a Job,
+    forecast: Option<&'a ForecastSpec>,
+    execution: &'a ExecutionContext,
+    now_ns: i64,
+) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
+    Box::pin(async move {
         let expanded = job.expand_sql()?;
         let job: &Job = &expanded;
-        let result = plan_once(job, execution, now_ns, /* is_legacy_retry */ false).await;
+        let result = plan_once(job, forecast, execution, now_ns, /* is_legacy_retry */ false).await;
         let has_sql = job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some());
         // If the job's SQL fails to plan, retry with the legacy rules for reading text tables, so that older queries
         // keep working.
@@ -60,7 +79,7 @@ pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> B
         else {
             return result.map_err(|error| add_missing_target_hint(error, job));
         };
-        match plan_once(&Job { tables, ..job.clone() }, execution, now_ns, /* is_legacy_retry */ true).await {
+        match plan_once(&Job { tables, ..job.clone() }, forecast, execution, now_ns, /* is_legacy_retry */ true).await {
             Ok(mut fallback) => {
                 fallback.warnings.push(LEGACY_CSV_RULES_WARNING.to_owned());
                 Ok(fallback)
@@ -160,6 +179,7 @@ impl QueryInputs {
 /// Opens the job's tables, validates its query, and plans the dataset.
 async fn plan_once(
     job: &Job,
+    forecast: Option<&ForecastSpec>,
     execution: &ExecutionContext,
     now_ns: i64,
     is_legacy_retry: bool,
@@ -181,6 +201,10 @@ async fn plan_once(
         query = query.without_ordering(&path);
     }
     query.warnings.extend(adaptation.warnings);
+    if let Some(forecast) = forecast {
+        let warnings = crate::forecast::check_target_leakage(forecast, &job.columns.ignore, &query)?;
+        query.warnings.extend(warnings);
+    }
     if query.tables.is_empty() && !job.may_write_nothing() {
         return Err(JobError::at(path, "the query reads no table of the job").hint("SELECT … FROM one of `tables`").into());
     }

@@ -13,6 +13,7 @@ use std::collections::{BTreeSet, HashMap};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, TableReference};
+use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::utils::{merge_schema, split_conjunction};
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, Join, JoinType, LogicalPlan, Operator};
 
@@ -83,6 +84,15 @@ pub(super) struct JoinInput {
     pub may_be_optional: bool,
 }
 
+/// One use of an aggregate, a window function or a subquery.
+pub(super) struct CallUse {
+    /// The origin of its result.
+    pub origin: usize,
+    pub window: Option<Box<WindowFunction>>,
+    /// The direct origins of its arguments, without those that only order the rows.
+    pub inputs: OriginSet,
+}
+
 /// The lineage of a plan.
 #[derive(Default)]
 pub(super) struct ColumnLineage {
@@ -93,6 +103,8 @@ pub(super) struct ColumnLineage {
     pub outputs: Vec<(String, ValueSources)>,
     pub predicates: Vec<PredicateUse>,
     pub joins: Vec<JoinUse>,
+    /// The calls, each after those that it reads.
+    pub calls: Vec<CallUse>,
     /// The origins of join conditions and unmarked filters.
     pub condition_origins: OriginSet,
     /// The origins that rows are grouped, sorted or deduplicated by.
@@ -361,6 +373,13 @@ impl ColumnLineage {
     /// Traces an aggregate or a window function.
     fn trace_derived(&mut self, expr: &Expr, scope: &InputScope<'_>) -> ValueSources {
         let inputs = self.trace_computation(expr, scope).transitive;
+        let (arguments, window) = match expr.clone().unalias_nested().data {
+            Expr::WindowFunction(call) => (call.params.args.clone(), Some(call)),
+            Expr::AggregateFunction(call) => (call.params.args, None),
+            other => (vec![other], None),
+        };
+        let direct = arguments.iter().flat_map(Expr::column_refs).flat_map(|column| scope.find(column).direct).collect();
+        self.calls.push(CallUse { origin: self.origins.len(), window, inputs: direct });
         self.new_origin(None, inputs)
     }
 
@@ -393,6 +412,8 @@ impl ColumnLineage {
         });
         for subquery in subqueries {
             let outputs = self.trace_node(&subquery.subquery, Some(scope), RowConsumer::Subquery);
+            let inputs = outputs.iter().flat_map(|output| &output.direct).copied().collect();
+            self.calls.push(CallUse { origin: self.origins.len(), window: None, inputs });
             sources.add(&self.new_origin(None, outputs.into_iter().flat_map(|output| output.transitive).collect()));
         }
         self.computed.extend(&sources.transitive);

@@ -14,6 +14,7 @@ mod lineage;
 mod predicates;
 mod printing;
 mod tables;
+pub mod target_leakage;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
