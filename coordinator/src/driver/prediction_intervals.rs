@@ -9,6 +9,7 @@ use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_errors::{ExecutionError, LearnError};
+use sheaf_job::forecast::COLUMN_PREFIX;
 use sheaf_job::{Job, SplitSpec};
 use sheaf_learn::conformal::residuals::{HoldoutPart, ResidualSpec};
 use sheaf_learn::conformal::scale::{self, ScaleSpec};
@@ -30,6 +31,9 @@ use super::stage_runner::StageRunner;
 
 const PHASE: &str = "fit intervals";
 const MORE_ROWS_HINT: &str = "hold out more rows with `split.validation` or `split.folds`";
+/// The generated features on which the width of a forecast's intervals may depend.
+const FORECAST_SCALE_INPUTS: [&str; 8] =
+    ["lead", "age", "noise", "volatility", "smoothing_rate", "zero_fraction", "full_seasons", "known_effect"];
 
 /// The journaled result of the phase.
 #[derive(Serialize, Deserialize)]
@@ -122,10 +126,22 @@ impl IntervalFitter<'_> {
         let unscaled = self.compute_scores(0, scale_part, None).await?;
         let Some(median) = unscaled.find_positive_median().filter(|_| unscaled.rows >= scale::MIN_ROWS) else { return Ok(None) };
         let (encoding, residuals) = self.describe_residuals(0, scale_part);
-        let params = json!(ScaleSpec { residuals, rows: unscaled.rows, median });
+        let params = json!(ScaleSpec { residuals, rows: unscaled.rows, median, ignored: self.list_ignored_inputs() });
         let trees: TreeModel = self.runner.compute(build_fit_request(PHASE, scale::NAME, encoding, params)).await?;
         let scores = self.pool_scores(first_calibration_fold, calibration_part, Some(&trees)).await?;
         Ok(self.calibrate(&scores, Some(trees)))
+    }
+
+    /// Returns the inputs of a forecast that are in the unit of a series, or from which trees could memorize a date.
+    fn list_ignored_inputs(&self) -> Vec<String> {
+        if self.job.forecast.is_none() {
+            return Vec::new();
+        }
+        // An ensemble appends the number of the member to each name.
+        let is_allowed = |name: &str| FORECAST_SCALE_INPUTS.iter().any(|allowed| name.starts_with(allowed));
+        let names = self.final_schema.features.iter().map(|feature| feature.name.as_str());
+        let ignored = names.filter(|name| name.strip_prefix(COLUMN_PREFIX).is_some_and(|name| !is_allowed(name)));
+        ignored.chain(["prediction"]).map(str::to_owned).collect()
     }
 
     /// Keeps the rows of a group or a point in time in one half, because their errors are correlated. If there are so few

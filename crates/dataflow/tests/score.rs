@@ -209,7 +209,10 @@ fn scorer_of_kind(kind: &str, batch: &RecordBatch) -> ScorerSpec {
             let features = &mut bare.pipeline.schema.features;
             *features = vec![features[0].clone(); 4];
             let model = Box::new(bare.model.base_model().clone());
-            return ScorerSpec { model: Model::Forecast(sheaf_learn::model::forecast::ForecastModel { model }), ..bare };
+            return ScorerSpec {
+                model: Model::Forecast(sheaf_learn::model::forecast::ForecastModel { model, shrinkage: Some(0.25) }),
+                ..bare
+            };
         }
         "Transformed" => {
             let learner = json!({"algorithm": "linear_regression"});

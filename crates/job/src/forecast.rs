@@ -190,7 +190,7 @@ impl Job {
     /// Wraps a model that was fitted to the job's scaled or transformed target, so that it predicts the target itself.
     pub fn restore_target_unit(&self, model: Model) -> Model {
         match self.forecast {
-            Some(_) => Model::Forecast(ForecastModel { model: Box::new(model) }),
+            Some(_) => Model::Forecast(ForecastModel { model: Box::new(model), shrinkage: None }),
             None => model.with_target_transform(self.columns.target_transform),
         }
     }

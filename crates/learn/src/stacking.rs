@@ -93,7 +93,9 @@ impl SinglePass for ResidualPass {
                 for (index, prediction) in predictions.iter_mut().enumerate() {
                     let row = rows.start + index / outputs;
                     let expected = if outputs == 1 { target[row] } else { f64::from(target[row] == (index % outputs) as f64) };
-                    let residual = (*prediction - expected) / self.0.error_unit(shard, row);
+                    // A series of zeros has no unit, and all members forecast 0 for it.
+                    let unit = self.0.error_unit(shard, row);
+                    let residual = if unit == 0.0 { 0.0 } else { (*prediction - expected) / unit };
                     *prediction = residual * shard.weight.as_ref().map_or(1.0, |weights| weights[row].sqrt());
                 }
             }

@@ -9,7 +9,7 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, MergeStrategy};
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard, FeatureKind};
 use sheaf_model_spec::parameter_reader::to_parameter_map;
 use sheaf_numeric::math;
 use sheaf_numeric::simd::SimdLevel;
@@ -42,6 +42,8 @@ pub struct ScaleSpec {
     pub rows: u64,
     /// The median of the positive ones.
     pub median: f64,
+    /// The names of the numeric inputs that the trees must not split on.
+    pub ignored: Vec<String>,
 }
 
 struct ScaleBoosting {
@@ -49,6 +51,7 @@ struct ScaleBoosting {
     boosting: TreeBoosting,
     sampled_fraction: f64,
     residual_shift: f64,
+    ignored: Vec<String>,
 }
 
 #[derive(Default)]
@@ -63,6 +66,11 @@ impl ScaleBoosting {
             return EncodedShard::default();
         };
         let mut rows = self.reader.inputs.read(&features, 0..features.rows, &predictions);
+        for (column, input) in rows.columns.iter_mut().zip(&self.reader.inputs.schema.features) {
+            if matches!(input.kind, FeatureKind::Numeric { .. }) && self.ignored.contains(&input.name) {
+                *column = EncodedColumn::F64(vec![0.0_f64; features.rows].into());
+            }
+        }
         rows.target = Some(residuals.iter().map(|residual| math::ln(residual + self.residual_shift)).collect());
         let scored: Vec<usize> = (0..rows.rows).filter(|row| residuals[*row].is_finite()).collect();
         rows.take_rows(&scored, DataSplit::Train)
@@ -154,7 +162,7 @@ impl DistributedAlgorithm for ScaleBoosting {
 
 /// Builds the program.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let ScaleSpec { residuals, rows, median } = parse_params(spec)?;
+    let ScaleSpec { residuals, rows, median, ignored } = parse_params(spec)?;
     let reader = ResidualReader::new(&residuals, &spec.schema, simd)?;
     // Residuals are mostly noise, so the trees are few and shallow.
     let max_depth = match rows {
@@ -168,5 +176,11 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
     });
     let boosting = gradient_boosting::from_params(&to_parameter_map(&params)?, &reader.inputs.schema, simd)?;
     let sampled_fraction = MAX_ROWS / rows as f64;
-    Ok(Box::new(ErasedAlgorithm(ScaleBoosting { reader, boosting, sampled_fraction, residual_shift: RESIDUAL_SHIFT * median })))
+    Ok(Box::new(ErasedAlgorithm(ScaleBoosting {
+        reader,
+        boosting,
+        sampled_fraction,
+        residual_shift: RESIDUAL_SHIFT * median,
+        ignored,
+    })))
 }

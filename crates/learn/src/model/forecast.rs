@@ -24,6 +24,10 @@ pub const SCALING_COLUMNS: [&str; 3] = ["forecast_level", "forecast_scale", "for
 pub struct ForecastModel {
     /// The model of the scaled target.
     pub model: Box<Model>,
+    /// The fraction by which a prediction between -1 and 1 is moved towards 0. A larger one is moved by this amount, so a
+    /// rare event such as a holiday keeps most of its effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shrinkage: Option<f64>,
 }
 
 /// Returns the features that the inner model reads.
@@ -36,6 +40,7 @@ struct ForecastScorer {
     inner: Box<dyn ModelScorer>,
     /// The number of features of the inner model.
     features: usize,
+    shrinkage: Option<f64>,
 }
 
 impl ForecastScorer {
@@ -50,6 +55,7 @@ impl ForecastScorer {
     fn unscale(&self, predictions: Vec<f64>, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let unscale_row = |(prediction, row): (f64, usize)| {
             let [level, scale, floor] = self.read_scaling(shard, row);
+            let prediction = self.shrinkage.map_or(prediction, |shrinkage| prediction - shrinkage * prediction.clamp(-1.0, 1.0));
             let forecast = level + scale * prediction;
             // Unlike `max`, this keeps a missing forecast missing.
             if forecast < floor { floor } else { forecast }
@@ -90,7 +96,11 @@ impl ModelKind for ForecastModel {
 
     fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         let schema = without_scaling_columns(schema);
-        Box::new(ForecastScorer { inner: self.model.kind().create_scorer(simd_level, &schema), features: schema.features.len() })
+        Box::new(ForecastScorer {
+            inner: self.model.kind().create_scorer(simd_level, &schema),
+            features: schema.features.len(),
+            shrinkage: self.shrinkage,
+        })
     }
 
     fn blob_hashes(&self) -> Vec<String> {
