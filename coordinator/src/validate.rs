@@ -366,8 +366,10 @@ fn describe_plan(
     phases.extend(vec!["prepare for checks"; checks::extra_dataset_count(job)]);
     phases.extend((!job.checks.is_empty()).then_some("check"));
     if job.forecast.is_some() {
-        phases.extend(job.model.is_none().then_some(["prepare gaps", "infer frequency"]).into_iter().flatten());
+        phases.extend(job.model.is_none().then_some("infer frequency"));
+        phases.extend((job.model.is_none() && job.holidays_job().is_some()).then_some("read holidays"));
         phases.extend(job.split.as_ref().map(|_| "split"));
+        phases.extend(job.calendar_settings().map(|_| "check series"));
         phases.push("prepare examples");
     }
     phases.extend(job.write.prepared.as_ref().map(|_| "write prepared"));

@@ -35,7 +35,7 @@ use sheaf_storage::error::DataError;
 use sheaf_table_spec::table_version::split_flag_name;
 use sheaf_table_spec::{ColumnRoles, LabelUse};
 
-use super::scoring_input::{ScoringDataFlags, prepare_dataset};
+use super::scoring_input::{ScoringDataFlags, check_series, prepare_dataset};
 use super::{print_warning, setup};
 use crate::cli::CompareArgs;
 use crate::command::inspection_context::{InspectionContext, InspectionReport};
@@ -218,6 +218,7 @@ async fn prepare_rows(
         Ok(planned) => match prepare_dataset(&planned, execution, &create_directory("labelled")?).await {
             Ok(dataset) => {
                 planned.warnings.iter().for_each(|warning| print_warning(warning));
+                Box::pin(check_series(&job, execution, scratch, now_ns)).await?.iter().for_each(|warning| print_warning(warning));
                 return Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: true });
             }
             Err(failure) if failure.code == Some(ErrorCode::NoRows) => {}

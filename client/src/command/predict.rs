@@ -37,7 +37,7 @@ use sheaf_table_spec::LabelUse;
 use super::python::{LocalPython, check_imported_code, create_scope};
 use super::remote::{RemoteCluster, UploadSources};
 use super::scorer_cache::{ScorerCache, ScoringModel};
-use super::scoring_input::{ScoringDataFlags, prepare_dataset};
+use super::scoring_input::{ScoringDataFlags, check_series, prepare_dataset};
 use super::streaming::StreamingRequest;
 use super::target::CommandTarget;
 use super::{print_job_result, setup, streaming};
@@ -307,6 +307,8 @@ async fn predict_in_process(
         target.check_columns(&execution.stores, columns, /* is_complete */ true).await?;
     }
     Box::pin(enforce_error_limits(list_error_limit_jobs(&job, &job_plan), execution, scratch, now_ns)).await?;
+    let series_warnings = Box::pin(check_series(&job, execution, scratch, now_ns)).await?;
+    series_warnings.iter().for_each(|warning| progress.note(&format!("warning: {warning}")));
     let dataset = prepare_dataset(&job_plan, execution, scratch).await?;
     let reader = ShardReader::open_for_output(Arc::new(dataset.clone()), execution.stores.clone(), &output_spec).await?;
     let compiled =
@@ -314,7 +316,7 @@ async fn predict_in_process(
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
     let mut output = target.open(&execution.stores).await?;
     output.warnings.iter().for_each(|warning| progress.note(&format!("warning: {warning}")));
-    let warnings = [job_plan.warnings.as_slice(), &output.warnings].concat();
+    let warnings = [job_plan.warnings.as_slice(), &series_warnings, &output.warnings].concat();
     let layout = output.plan_layout(compiled.schema()).await;
     let chunk_boundaries = plan_chunks(&dataset, &output_spec);
     // Merge the drift statistics along the same reduction tree as a cluster does, so that the results are identical.

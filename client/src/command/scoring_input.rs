@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use sheaf_dataflow::forecast_calendar::read_survey;
 use sheaf_dataflow::local_prepare::prepare_locally;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::plan::DatasetPlan;
@@ -14,6 +15,7 @@ use sheaf_registry::models::ModelRecord;
 use sheaf_requests::job_request::prepare_only;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::stores::is_remote;
+use sheaf_table_spec::forecast::SurveyPurpose;
 use sheaf_table_spec::{CONNECTION_SCHEME, JobParam, TableFormat, TableSpec};
 
 use super::setup;
@@ -53,6 +55,8 @@ impl ScoringDataFlags<'_> {
             }
             job.tables = vec![table];
         }
+        job.check_holidays_kept(self.table.iter().map(|(name, _)| name)).map_err(ExecutionError::from)?;
+        job.remove_holiday_tables();
         roots.extend(replace_tables(&mut job, self.table)?);
         if self.input.is_none() && self.table.is_empty() && job.tables.iter().all(|table| table.connection.is_none()) {
             return Err(CommandError::usage(format!(
@@ -97,6 +101,21 @@ pub fn replace_tables(job: &mut Job, tables: &[(String, String)]) -> Result<Vec<
         *table = table.replaced_by(&replacement);
     }
     Ok(roots)
+}
+
+/// If the job is a forecast, returns warnings about the series that do not fit its calendar.
+pub async fn check_series(
+    job: &Job,
+    execution: &ExecutionContext,
+    scratch: &Path,
+    now_ns: i64,
+) -> Result<Vec<String>, CommandError> {
+    let Some((settings, survey_job)) = job.calendar_settings().zip(job.survey_job(&SurveyPurpose::Check)) else {
+        return Ok(Vec::new());
+    };
+    let planned = sheaf_dataflow::plan::plan(&survey_job, execution, now_ns).await?;
+    let dataset = prepare_locally(&planned, execution, &scratch.join("survey").to_string_lossy()).await?;
+    Ok(read_survey(dataset, &execution.stores).await?.list_warnings(settings))
 }
 
 /// Parses `text` as a value of the same type as `current`.

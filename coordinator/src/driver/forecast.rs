@@ -2,22 +2,17 @@
 //!
 //! The examples depend on the frequency and the split, so the plan that was validated is provisional and is made again.
 
-use sheaf_dataflow::forecast::first_values_request;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::plan::DatasetPlan;
-use sheaf_errors::{ExecutionError, JobError};
+use sheaf_errors::ExecutionError;
 use sheaf_job::checks::outcome::CheckOutcome;
-use sheaf_job::forecast::ForecastSpec;
 use sheaf_job::{Job, PredictSection, SplitSpec, TimeSplit};
-use sheaf_proto::v1;
-use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_statistics::examples::ExamplesOutput;
-use sheaf_table_spec::forecast::{ExampleSelection, SeriesFrequency};
+use sheaf_table_spec::forecast::ExampleSelection;
 
+use super::forecast_series::{check_series, resolve_calendar, too_short_error};
 use super::job_report::describe_failed_checks;
 use super::job_stages::ResolvedJob;
-use super::stage_runner::StageRunner;
 use super::{DatasetRole, JobDriver, checks, phases, split};
 use crate::validate::output_sections::plan_rows_to_score;
 
@@ -39,7 +34,7 @@ pub(super) async fn prepare_and_check(
     job: &Job,
     planned: DatasetPlan,
 ) -> Result<CheckedRows, ExecutionError> {
-    let (Some(forecast), Some(series_job)) = (&job.forecast, job.series_job()) else {
+    let Some(series_job) = job.series_job() else {
         return check_rows(driver, job, planned).await;
     };
     let series_plan = plan(&series_job, &driver.context.execution, driver.now_ns).await?;
@@ -47,7 +42,8 @@ pub(super) async fn prepare_and_check(
     if describe_failed_checks(&series.checks).is_some() {
         return Ok(series);
     }
-    let forecast_job = if job.model.is_none() { Some(Box::new(resolve(driver, job, forecast, &series).await?)) } else { None };
+    let forecast_job = if job.model.is_none() { Some(Box::new(resolve(driver, job, &series).await?)) } else { None };
+    Box::pin(check_series(driver, forecast_job.as_deref().unwrap_or(job))).await?;
     let (plan, dataset) = prepare_as(driver, DatasetRole::Examples, forecast_job.as_deref().unwrap_or(job)).await?;
     if plan.dataset.source != planned.dataset.source {
         return Err(phases::input_changed_error());
@@ -72,51 +68,15 @@ async fn prepare_as(driver: &mut JobDriver, role: DatasetRole, job: &Job) -> Res
     Ok((planned, dataset))
 }
 
-fn too_short_error() -> ExecutionError {
-    JobError::at("forecast", "no series has two observations within one horizon")
-        .hint("check that `columns.group` identifies a series instead of a row, and that `forecast.frequency` fits the rows")
-        .into()
-}
-
 /// Returns the job with the settings that depend on the data.
-async fn resolve(
-    driver: &mut JobDriver,
-    job: &Job,
-    forecast: &ForecastSpec,
-    series: &CheckedRows,
-) -> Result<Job, ExecutionError> {
-    let (usual_gap, gap_count) = measure_gaps(driver, job).await?;
-    let frequency = forecast.examples.frequency.unwrap_or_else(|| SeriesFrequency::from_usual_gap(usual_gap));
-    let text = format!("frequency: {frequency}, seasons: {:?}", forecast.examples.seasons_at(frequency));
-    driver.emit(WatchEvent::Note(v1::Note { text }));
-    let mut job = job.clone();
-    if let Some(SplitSpec::Time(split)) = &mut job.split {
-        split.convert_periods(frequency);
-    }
+async fn resolve(driver: &mut JobDriver, job: &Job, series: &CheckedRows) -> Result<Job, ExecutionError> {
+    let (job, sizes) = Box::pin(resolve_calendar(driver, job, &series.plan)).await?;
     let job = split::resolve_split(driver, &job, &series.plan, &series.dataset).await?;
     let cutoffs = if let Some(SplitSpec::Time(split)) = &job.split { list_cutoffs(split) } else { Vec::new() };
-    let origins_per_row = (MIN_EXAMPLES / gap_count).max(1) as usize;
-    let mut forecast = forecast.selecting(ExampleSelection::History { origins_per_row, cutoffs });
-    forecast.examples.frequency = Some(frequency);
-    Ok(Job { forecast: Some(forecast), ..job })
-}
-
-/// Returns the most common gap between consecutive observations in seconds, and the number of gaps.
-async fn measure_gaps(driver: &mut JobDriver, job: &Job) -> Result<(u64, u64), ExecutionError> {
-    let gaps_job = job.series_gaps_job().ok_or_else(|| ExecutionError::internal("the job is not a forecast"))?;
-    let (planned, dataset) = prepare_as(driver, DatasetRole::Gaps, &gaps_job).await?;
-    if dataset.rows() == 0 {
-        return Err(too_short_error());
-    }
-    if let Some(gaps) = driver.enter_phase("infer frequency", "").await? {
-        return Ok(gaps);
-    }
-    let request = first_values_request(&planned.schema, &["gap", "gaps"], None, 1);
-    let output: ExamplesOutput = StageRunner::single(driver, &dataset).compute(request).await?;
-    let number = |index: usize| String::from_utf8_lossy(&output.rows.first()?.get(index)?.as_ref()?.0).parse::<u64>().ok();
-    let gaps = number(0).zip(number(1)).ok_or_else(|| ExecutionError::internal("the gaps of the series are not numbers"))?;
-    driver.finish_phase(&gaps).await?;
-    Ok(gaps)
+    let origins_per_row = (MIN_EXAMPLES / (sizes.values - sizes.series).max(1)).max(1) as usize;
+    let forecast =
+        job.forecast.as_ref().map(|forecast| forecast.selecting(ExampleSelection::History { origins_per_row, cutoffs }));
+    Ok(Job { forecast, ..job })
 }
 
 /// Returns the ascending start times of the backtests, the validation period and the test period, in microseconds.

@@ -38,7 +38,12 @@ pub(super) async fn run(
     let settings = &forecast.examples;
     let frequency = settings.frequency.ok_or_else(|| ExecutionError::internal("the forecast has no frequency"))?;
     let seasons = settings.seasons_at(frequency);
-    let summary = ForecastSummary { horizon: settings.horizon, frequency: frequency.to_string(), seasons, samples: Vec::new() };
+    let summary = ForecastSummary {
+        horizon: settings.horizon,
+        frequency: settings.describe_frequency(frequency),
+        seasons,
+        samples: Vec::new(),
+    };
     let ExampleSelection::History { cutoffs, .. } = &settings.selection else { return Ok(Some(summary)) };
     // A search that has refitted on the validation period leaves no forecasts to plot, unless there is a test period.
     let holds_out_rows = matches!(&job.split, Some(SplitSpec::Time(split)) if split.test.is_some() || split.validation.is_some());

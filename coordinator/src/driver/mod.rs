@@ -19,6 +19,7 @@ mod fit_quality;
 mod fitting;
 mod folds;
 mod forecast;
+mod forecast_series;
 mod forecast_summary;
 mod holdout;
 mod job_report;
@@ -115,6 +116,10 @@ enum DatasetRole {
     Labels,
     /// The gaps between the rows of a forecast's series.
     Gaps,
+    /// A forecast's holidays.
+    Holidays,
+    /// The comparison of its series with its calendar, identified by the phase number.
+    Survey(u32),
     /// The examples that a forecast derives from its series.
     Examples,
     /// The source of a `MERGE`.
@@ -307,6 +312,8 @@ impl JobDriver {
             DatasetRole::ErrorLimit(number) => format!("{directory}/error-limit-{number}"),
             DatasetRole::Prediction => format!("{directory}/scored"),
             DatasetRole::Gaps => format!("{directory}/gaps"),
+            DatasetRole::Holidays => format!("{directory}/holidays"),
+            DatasetRole::Survey(number) => format!("{directory}/survey-{number}"),
             DatasetRole::Examples => format!("{directory}/examples"),
             DatasetRole::MergeSource => format!("{directory}/source"),
             DatasetRole::KeyRanges => format!("{directory}/keys"),
@@ -364,7 +371,9 @@ impl JobDriver {
         // Qualify the name when the phase works on other rows than the job's own.
         let phase = match self.dataset_role {
             DatasetRole::Prediction if phase != "score" => &format!("{phase} predictions"),
-            DatasetRole::Gaps => &format!("{phase} gaps"),
+            DatasetRole::Gaps => "infer frequency",
+            DatasetRole::Holidays => "read holidays",
+            DatasetRole::Survey(_) => "check series",
             DatasetRole::Examples => &format!("{phase} examples"),
             DatasetRole::MergeSource => &format!("{phase} source"),
             DatasetRole::KeyRanges => "find keys",

@@ -9,6 +9,7 @@ use sheaf_requests::job_request::{PredictRequest, predict_request_for_section};
 use sheaf_score::drift_monitor::{self, DriftMonitor};
 
 use super::checks::enforce_error_limits;
+use super::forecast_series::check_series;
 use super::write_output::{self, OutputDestination, OutputSource, WrittenOutput};
 use super::write_section::record_read_files;
 use super::{DatasetRole, DriverOutput, JobDriver, monitor, phases, timing_report};
@@ -62,6 +63,7 @@ async fn score(
     request: &PredictRequest,
 ) -> Result<(WrittenOutput, Option<MonitoringObservation>), ExecutionError> {
     let dataset_plan = phases::plan_and_verify(driver, &request.job).await?;
+    Box::pin(check_series(driver, &request.job)).await?;
     let dataset = phases::prepare_allowing_empty(driver, &request.job, &dataset_plan).await?;
     Box::pin(enforce_error_limits(driver, &request.job, &dataset_plan)).await?;
     // A job that scores only new rows, or one partition, may find none.

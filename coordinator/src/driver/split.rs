@@ -52,8 +52,8 @@ async fn resolve_time_split(
             let quantiles = phases::run_algorithm(driver, dataset, request.clone(), /* use_checkpoints */ false).await?.0;
             let is_date_column =
                 request.encoding.columns.iter().any(|(name, ty)| Some(name) == column && *ty == FeatureType::Date);
-            let resolved =
-                TimeSplit { is_date_column, ..split.clone() }.resolve(&time_quantiles::read_quantiles(&request, quantiles)?)?;
+            let resolved = TimeSplit { is_date_column, ..split.clone() }
+                .resolve(&time_quantiles::read_quantiles(&request, quantiles)?, job.calendar_settings())?;
             driver.finish_phase(&resolved).await?;
             resolved
         }

@@ -18,6 +18,7 @@ mod feature_lineage;
 pub mod features;
 mod fitted_pipeline;
 pub mod forecast;
+pub mod forecast_calendar;
 pub mod group_folds;
 pub mod local_prepare;
 pub mod matrix;

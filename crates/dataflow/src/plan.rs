@@ -53,6 +53,9 @@ pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> B
         let is_training = job.train.is_some() && job.model.is_none() && job.scoring.is_none();
         let series = plan_rows(&series_job, is_training.then_some(forecast), execution, now_ns).await?;
         crate::forecast::check_series_columns(forecast, &series.schema)?;
+        if let Some(holidays_job) = job.holidays_job().filter(|_| is_training) {
+            crate::forecast_calendar::find_holiday_columns(&plan(&holidays_job, execution, now_ns).await?.schema)?;
+        }
 
         let mut examples = plan_rows(job, None, execution, now_ns).await?;
         // A warning starts with its path. Both plans have those of the other sections.
@@ -86,6 +89,20 @@ fn plan_rows<'a>(
             }
             Err(_) => result.map_err(|error| add_missing_target_hint(error, job)),
         }
+    })
+}
+
+/// Returns the time zone that the files state for the times of a forecast, if the job names none.
+pub fn find_stored_zone<'a>(
+    job: &'a Job,
+    execution: &'a ExecutionContext,
+    now_ns: i64,
+) -> BoxFuture<'a, Result<Option<String>, DataError>> {
+    Box::pin(async move {
+        let Some(forecast) = job.forecast.as_ref().filter(|forecast| forecast.examples.zone().is_none()) else { return Ok(None) };
+        let expanded = job.expand_sql()?;
+        let inputs = QueryInputs::open(&expanded, execution, now_ns).await?;
+        Ok(crate::forecast_calendar::find_column_zone(&inputs.open_tables, &forecast.time)?)
     })
 }
 

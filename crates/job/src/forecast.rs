@@ -2,13 +2,17 @@
 //!
 //! The result of `prepare` holds the *series*. The job's prepared rows are the *examples*; see [`sheaf_table_spec::forecast`].
 
+mod series;
+
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_learn::model::Model;
 use sheaf_learn::model::forecast::ForecastModel;
 use sheaf_numeric::time_series::FEATURE_NAMES;
-use sheaf_table_spec::forecast::{EXAMPLES_FUNCTION, ExampleSelection, ExampleSettings, NUMBER_NAMES};
-use sheaf_table_spec::{ColumnRoles, LabelUse, SqlDialect, TableSpec};
+use sheaf_table_spec::forecast::{
+    CALENDAR_NAMES, DATE_FEATURES, EXAMPLES_FUNCTION, ExampleSelection, ExampleSettings, NUMBER_NAMES,
+};
+use sheaf_table_spec::{ColumnRoles, LabelUse, SqlDialect, TableSpec, quote_literal};
 
 use crate::{EvaluateSpec, Job};
 
@@ -49,6 +53,9 @@ pub struct ForecastSpec {
     pub target: String,
     /// The columns whose future values are known. All others have the value at the origin.
     pub known: Vec<String>,
+    /// The table from which training reads the holidays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holidays: Option<String>,
     /// The horizon, the calendar and the choice of origins.
     pub examples: ExampleSettings,
 }
@@ -85,32 +92,78 @@ impl ForecastSpec {
         format!("OVER ({partition}ORDER BY {})", quote(&self.time))
     }
 
+    fn name_sql(&self) -> String {
+        let parts: Vec<String> =
+            self.series.iter().map(|name| format!("coalesce(CAST({} AS VARCHAR), 'null')", quote(name))).collect();
+        if parts.is_empty() { "'all rows'".to_owned() } else { format!("concat_ws(', ', {})", parts.join(", ")) }
+    }
+
+    /// Returns the arguments of [`EXAMPLES_FUNCTION`].
+    fn arguments_sql(&self) -> String {
+        let mut settings = quote_literal(&json!(self.examples).to_string());
+        if self.examples.calendar.is_some() {
+            // An argument is repeated for every row, and views share its text.
+            settings = format!("arrow_cast({settings}, 'Utf8View')");
+        }
+        let name = self.name_sql();
+        let series = if self.examples.fills_zeros() { format!("named_struct('name', {name}, 'end', __end)") } else { name };
+        let columns: Vec<String> = [&self.time, &self.target].into_iter().chain(&self.known).map(|name| quote(name)).collect();
+        format!("{settings}, {series}, {}", columns.join(", "))
+    }
+
+    /// Returns the rows that the arguments refer to.
+    fn source_sql(&self) -> String {
+        if !self.examples.fills_zeros() {
+            return SERIES_VIEW.to_owned();
+        }
+        let end = format!("SELECT max({}) AS __end FROM {SERIES_VIEW} WHERE {}", quote(&self.time), self.observed_predicate());
+        format!("({end}) AS __latest CROSS JOIN {SERIES_VIEW}")
+    }
+
+    /// Returns whether a prepared column is a feature of the calendar.
+    pub fn is_calendar_column(&self, column: &str) -> bool {
+        column.strip_prefix(COLUMN_PREFIX).is_some_and(|name| self.calendar_names().contains(&name))
+    }
+
+    fn calendar_names(&self) -> &'static [&'static str] {
+        match (&self.examples.calendar, &self.holidays) {
+            (None, _) => &[],
+            (Some(_), None) => &CALENDAR_NAMES[..DATE_FEATURES],
+            (Some(_), Some(_)) => &CALENDAR_NAMES,
+        }
+    }
+
     /// Returns the query of the examples. Each is a copy of its origin's row, with the values of the forecast period in
     /// place of the time, the target and the known columns.
     fn examples_sql(&self) -> String {
-        let parts: Vec<String> =
-            self.series.iter().map(|name| format!("coalesce(CAST({} AS VARCHAR), 'null')", quote(name))).collect();
-        let name = if parts.is_empty() { "'all rows'".to_owned() } else { format!("concat_ws(', ', {})", parts.join(", ")) };
+        let origin = if self.examples.fills_zeros() {
+            "__example['origin']".to_owned()
+        } else {
+            format!("examples.{}", quote(&self.time))
+        };
         let replaced: Vec<String> = [&self.time, &self.target].into_iter().chain(&self.known).map(|name| quote(name)).collect();
         let mut outputs = vec![
             format!("__example['time'] AS {}", replaced[0]),
             format!("__example['target'] AS {}", replaced[1]),
-            format!("examples.{} AS {ORIGIN_COLUMN}", replaced[0]),
+            format!("{origin} AS {ORIGIN_COLUMN}"),
         ];
         for (index, column) in self.known.iter().enumerate() {
             outputs.push(format!("__example['known_{index}'] AS {}", quote(column)));
         }
         let generated = ["step", "phase"].into_iter().chain(NUMBER_NAMES).chain(FEATURE_NAMES);
+        let generated = generated.chain(self.calendar_names().iter().copied());
         outputs.extend(generated.map(|field| format!("__example['{field}'] AS {COLUMN_PREFIX}{field}")));
-        // The settings hold no text of the user, so they need no escaping.
         format!(
             "SELECT * EXCEPT (__example, {replaced}), {outputs} FROM (\n\
-             SELECT * EXCEPT (__examples), unnest(__examples) AS __example FROM (\n\
-             SELECT *, {name} AS {SERIES_COLUMN}, {EXAMPLES_FUNCTION}('{settings}', {name}, {replaced}) {window} AS __examples\n\
-             FROM {SERIES_VIEW})) AS examples",
+             SELECT * EXCEPT (__examples{end}), unnest(__examples) AS __example FROM (\n\
+             SELECT *, {name} AS {SERIES_COLUMN}, {EXAMPLES_FUNCTION}({arguments}) {window} AS __examples\n\
+             FROM {source})) AS examples",
             replaced = replaced.join(", "),
             outputs = outputs.join(", "),
-            settings = json!(self.examples),
+            end = if self.examples.fills_zeros() { ", __end" } else { "" },
+            name = self.name_sql(),
+            arguments = self.arguments_sql(),
+            source = self.source_sql(),
             window = self.window_sql(),
         )
     }
@@ -132,6 +185,12 @@ impl EvaluateSpec {
 }
 
 impl Job {
+    /// Removes the tables that only supply the holidays of a forecast.
+    pub fn remove_holiday_tables(&mut self) {
+        let names = self.list_holiday_tables();
+        self.tables.retain(|table| !names.contains(&table.name));
+    }
+
     /// For a forecast, returns the job whose prepared rows are the series. Checks and the split apply to these.
     pub fn series_job(&self) -> Option<Job> {
         let mut job = self.clone();
@@ -139,28 +198,6 @@ impl Job {
         job.columns.key.retain(|name| name != STEP_COLUMN);
         job.columns.ignore.retain(|name| !name.starts_with(COLUMN_PREFIX));
         job.columns.group = None;
-        Some(job)
-    }
-
-    /// For a forecast, returns a job with one row: the most common `gap` within a series in seconds, and the number of `gaps`.
-    pub fn series_gaps_job(&self) -> Option<Job> {
-        let mut job = Job { columns: ColumnRoles::default(), split: None, ..self.clone() };
-        let forecast = job.take_forecast()?;
-        // A calendar quarter of 91 days counts as 92, which tells it from 13 weeks.
-        let is_same_day = ["", " + 86400"]
-            .map(|shift| {
-                format!("date_part('day', from_unixtime(later{shift})) = date_part('day', from_unixtime(earlier{shift}))")
-            })
-            .join(" OR ");
-        job.select_from_series(format!(
-            "SELECT gap, sum(n) OVER () AS gaps FROM (SELECT gap, count(*) AS n FROM (\n\
-             SELECT CASE WHEN later - earlier = 91 * 86400 AND ({is_same_day}) THEN 92 * 86400 ELSE later - earlier END AS gap\n\
-             FROM (SELECT to_unixtime({time}) AS later, lag(to_unixtime({time})) {window} AS earlier\n\
-             FROM {SERIES_VIEW} WHERE {observed})) WHERE gap > 0 GROUP BY gap) ORDER BY n DESC, gap LIMIT 1",
-            time = quote(&forecast.time),
-            window = forecast.window_sql(),
-            observed = forecast.observed_predicate(),
-        ));
         Some(job)
     }
 
@@ -173,6 +210,7 @@ impl Job {
 
     /// Removes the section. Scoring must keep the target and the filters on it, because past targets are inputs.
     fn take_forecast(&mut self) -> Option<Box<ForecastSpec>> {
+        self.remove_holiday_tables();
         let forecast = self.forecast.take()?;
         if let Some(input) = &mut self.scoring {
             input.labels = LabelUse::Required;

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::JobError;
-use sheaf_table_spec::forecast::SeriesFrequency;
+use sheaf_table_spec::forecast::{ExampleSettings, SeriesFrequency};
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// Timestamps are measured as 64-bit floats, whose resolution in this century is 256 ns.
@@ -26,6 +26,9 @@ pub struct TimeSplit {
     pub folds: Option<u32>,
     /// The resolved boundaries. Filled in once the rows' timestamps are known.
     pub bounds: Option<TimeSplitBounds>,
+    /// The starts of the folds, newest first, if they count periods of a calendar. Filled in together with `bounds`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fold_starts: Vec<i64>,
     /// Evenly spaced quantiles of the timestamps. Filled in together with `bounds`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "parts")]
@@ -52,7 +55,7 @@ pub enum PeriodStart {
     /// An absolute time, in nanoseconds since the Unix epoch.
     #[serde(rename = "from")]
     Timestamp(i64),
-    /// This many periods of a forecast before the end; see [`TimeSplit::convert_periods`].
+    /// This many periods of a forecast before the end.
     Periods(u32),
 }
 
@@ -70,7 +73,7 @@ pub struct TimeSplitBounds {
 }
 
 impl TimeSplit {
-    /// Converts numbers of periods to durations. This must precede [`Self::resolve`], which would find no rows in them.
+    /// Converts numbers of periods to durations, for a forecast without a calendar.
     pub fn convert_periods(&mut self, frequency: SeriesFrequency) {
         for start in self.test.iter_mut().chain(&mut self.validation) {
             if let PeriodStart::Periods(periods) = *start {
@@ -109,10 +112,11 @@ impl TimeSplit {
     }
 
     /// Returns the split with its boundaries resolved. `times` are the quantiles at [`Self::quantile_probabilities`].
+    /// The settings of a `forecast` define its periods.
     ///
     /// # Errors
     /// Fails if a split would have no rows.
-    pub fn resolve(&self, times: &[i64]) -> Result<Self, JobError> {
+    pub fn resolve(&self, times: &[i64], forecast: Option<&ExampleSettings>) -> Result<Self, JobError> {
         let (&[oldest, newest, test_start, validation_start, ref even_quantiles @ ..], gap) = (times, seconds_to_ns(self.gap))
         else {
             return Err(JobError::at("split", "the rows have no timestamps"));
@@ -120,7 +124,12 @@ impl TimeSplit {
         // Ends are exclusive, so the last period ends just after the newest row.
         let end = newest.saturating_add(RESOLUTION_NS);
         let period_start = |start: &Option<PeriodStart>, end: i64, quantile_time: i64| match start {
-            None | Some(PeriodStart::Periods(_)) => end,
+            None => end,
+            Some(PeriodStart::Periods(periods)) => {
+                let [newest, end] = [newest.saturating_add(500), end.saturating_add(999)].map(|ns| ns.div_euclid(1_000));
+                let start = forecast.and_then(|settings| settings.count_back(newest, end, *periods));
+                start.map_or(oldest, |micros| micros.saturating_mul(1_000))
+            }
             Some(PeriodStart::SecondsBeforeEnd(seconds)) => end.saturating_sub(seconds_to_ns(*seconds)),
             Some(PeriodStart::Fraction(_)) => quantile_time.min(end),
             Some(PeriodStart::Timestamp(time)) => (*time).min(end),
@@ -144,7 +153,10 @@ impl TimeSplit {
         if train_end <= oldest {
             return Err(self.empty_split_error("split", "no rows are left for training", [oldest, newest]));
         }
+        let counted_folds = self.folds.filter(|_| matches!(self.test, Some(PeriodStart::Periods(_)))).unwrap_or(0);
+        let starts = std::iter::successors(Some(train_end), |end| Some(period_start(&self.test, *end, *end)));
         let resolved = Self {
+            fold_starts: starts.skip(1).take(counted_folds as usize).collect(),
             bounds: Some(TimeSplitBounds { train_end, validation, test }),
             quantiles: even_quantiles.to_vec(),
             ..self.clone()
@@ -182,8 +194,12 @@ impl TimeSplit {
     pub fn backtest_fold(&self, fold: u32) -> Option<Self> {
         let TimeSplitBounds { train_end: train, test, .. } = self.bounds?;
         let (folds, length) = (i64::from(self.folds?), test[1] - test[0]);
-        let validation_start = train.saturating_sub(length.saturating_mul(folds - i64::from(fold)));
-        let validation = [validation_start, validation_start.saturating_add(length)];
+        let start_of = |fold: i64| {
+            let counted = usize::try_from(folds - fold - 1).ok().and_then(|index| self.fold_starts.get(index));
+            counted.copied().unwrap_or(train.saturating_sub(length.saturating_mul(folds - fold)))
+        };
+        let validation_start = start_of(fold.into());
+        let validation = [validation_start, start_of(i64::from(fold) + 1)];
         let bounds = TimeSplitBounds {
             train_end: validation_start.saturating_sub(seconds_to_ns(self.gap)),
             validation,
@@ -215,7 +231,7 @@ mod tests {
     /// Resolves a split over rows from day 0 to `newest_day`. A fractional test or validation period starts at half or
     /// a quarter of that range.
     fn resolve_bounds(split: &TimeSplit, newest_day: i64) -> TimeSplitBounds {
-        split.resolve(&[0, newest_day * DAY, newest_day * DAY / 2, newest_day * DAY / 4]).unwrap().bounds.unwrap()
+        split.resolve(&[0, newest_day * DAY, newest_day * DAY / 2, newest_day * DAY / 4], None).unwrap().bounds.unwrap()
     }
 
     #[test]
@@ -264,7 +280,7 @@ mod tests {
             gap: 2 * 86_400,
             ..Default::default()
         };
-        let split = split.resolve(&[0, 100 * DAY, 0, 0]).unwrap();
+        let split = split.resolve(&[0, 100 * DAY, 0, 0], None).unwrap();
         let folds: Vec<TimeSplitBounds> = (0..3).map(|fold| split.backtest_fold(fold).unwrap().bounds.unwrap()).collect();
         assert_eq!(
             folds[2].validation,
@@ -280,14 +296,14 @@ mod tests {
     #[test]
     fn cuts_fall_on_distinct_training_timestamps() {
         let times: Vec<i64> = [0, 100, 0, 0].into_iter().chain([10, 10, 20, 30, 40, 50, 60, 95]).collect();
-        let split = TimeSplit { test: Some(PeriodStart::Timestamp(55)), ..Default::default() }.resolve(&times).unwrap();
+        let split = TimeSplit { test: Some(PeriodStart::Timestamp(55)), ..Default::default() }.resolve(&times, None).unwrap();
         assert_eq!((split.training_period_boundaries(2), split.training_period_boundaries(5)), (vec![30], vec![20, 30, 40, 50]));
         assert_eq!(TimeSplit::default().training_period_boundaries(5), [0; 0]);
     }
 
     #[test]
     fn empty_split_error_reports_the_time_range() {
-        let error_message = |split: TimeSplit| split.resolve(&[0, 100 * DAY, 0, 0]).unwrap_err().message;
+        let error_message = |split: TimeSplit| split.resolve(&[0, 100 * DAY, 0, 0], None).unwrap_err().message;
         let split = TimeSplit { test: Some(PeriodStart::SecondsBeforeEnd(200 * 86_400)), ..Default::default() };
         assert_eq!(error_message(split), "no rows are left for training: the data ranges from 1970-01-01 to 1970-04-11");
         let split = TimeSplit { test: Some(PeriodStart::Timestamp(500 * DAY)), ..Default::default() };

@@ -158,6 +158,7 @@ pub fn section_target(job: &Job, section: &str) -> Option<OutputTarget> {
 /// It applies the job's views and `prepare` query to the section's tables, and then the section's filter. It has no
 /// checks, split or training.
 fn prediction_input_job(job: &Job, section: &PredictSection) -> Result<Job, JobError> {
+    job.check_holidays_kept(section.tables.iter().map(|table| &table.name))?;
     let mut input_job = prepare_only(job);
     for table in &section.tables {
         let existing = input_job.tables.iter_mut().find(|t| t.name == table.name);

@@ -59,7 +59,9 @@ impl DriftMonitor {
         let profile = TrainingProfile::load(&registry.documents(), profile).await?;
         let monitor = monitor.cloned().unwrap_or_default().with_default_thresholds();
         let is_monitored_input = |column: &&ColumnProfile| {
-            artifact.pipeline.inputs.iter().any(|(name, type_name)| *name == column.name && is_monitored_type(type_name))
+            // The calendar's features advance like dates.
+            !record.job.forecast.as_ref().is_some_and(|forecast| forecast.is_calendar_column(&column.name))
+                && artifact.pipeline.inputs.iter().any(|(name, type_name)| *name == column.name && is_monitored_type(type_name))
         };
         let reference =
             |column: &ColumnProfile| DriftReference::from_profile(column, record.job.columns.categorical.contains(&column.name));

@@ -16,7 +16,9 @@ use datafusion::common::{Result, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
 use datafusion::logical_expr::{PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
 use sheaf_numeric::time_series::FEATURE_NAMES;
-use sheaf_table_spec::forecast::{EXAMPLES_FUNCTION, ExampleSettings, ForecastExample, NUMBER_NAMES, build_examples};
+use sheaf_table_spec::forecast::{
+    CALENDAR_NAMES, EXAMPLES_FUNCTION, ExampleSettings, ForecastExample, NUMBER_NAMES, SeriesRows, build_examples,
+};
 
 /// Returns the window function.
 pub(crate) fn forecast_examples() -> WindowUDF {
@@ -52,10 +54,12 @@ impl WindowUDFImpl for ForecastExamplesFunc {
 }
 
 fn list_example_fields<'a>(time_type: &DataType, known_types: impl Iterator<Item = &'a DataType>) -> Fields {
-    let mut fields = vec![Field::new("time", time_type.clone(), true), Field::new("target", DataType::Float64, true)];
+    let mut fields = Vec::from(["time", "origin"].map(|name| Field::new(name, time_type.clone(), true)));
+    fields.push(Field::new("target", DataType::Float64, true));
     fields.extend(["step", "phase"].map(|name| Field::new(name, DataType::Int32, true)));
     fields.extend(NUMBER_NAMES.map(|name| Field::new(name, DataType::Float64, true)));
     fields.extend(FEATURE_NAMES.map(|name| Field::new(name, DataType::Float32, true)));
+    fields.extend(CALENDAR_NAMES.map(|name| Field::new(name, DataType::Float32, true)));
     fields.extend(known_types.enumerate().map(|(index, ty)| Field::new(format!("known_{index}"), ty.clone(), true)));
     fields.into()
 }
@@ -65,41 +69,61 @@ struct ForecastExamplesEvaluator;
 
 impl PartitionEvaluator for ForecastExamplesEvaluator {
     fn evaluate_all(&mut self, args: &[ArrayRef], row_count: usize) -> Result<ArrayRef> {
-        let values = cast(&args[3], &DataType::Float64)?;
-        let examples = if row_count == 0 { Vec::new() } else { compute_examples(args, values.as_primitive::<Float64Type>())? };
+        let examples = if row_count == 0 { Vec::new() } else { compute_examples(args)? };
         let mut lengths = vec![0_usize; row_count];
         examples.iter().for_each(|example| lengths[example.origin_row] += 1);
-        let structs = to_structs(&examples, args[2].data_type(), &values, &args[4..])?;
+        let structs = to_structs(&examples, args[2].data_type(), &args[4..])?;
         let element = Arc::new(Field::new_list_field(structs.data_type().clone(), true));
         Ok(Arc::new(ListArray::try_new(element, OffsetBuffer::from_lengths(lengths), Arc::new(structs), None)?))
     }
 }
 
-fn compute_examples(args: &[ArrayRef], values: &Float64Array) -> Result<Vec<ForecastExample>> {
+fn compute_examples(args: &[ArrayRef]) -> Result<Vec<ForecastExample>> {
+    let (settings, name, rows) = read_series(args)?;
+    build_examples(&settings, &rows).map_err(|problem| exec_datafusion_err!("the series `{}` {}", name, problem))
+}
+
+fn to_micros(times: &dyn Array) -> Result<TimestampMicrosecondArray> {
+    Ok(cast(times, &DataType::Timestamp(TimeUnit::Microsecond, None))?.as_primitive::<TimestampMicrosecondType>().clone())
+}
+
+/// Decodes the arguments of a series that has rows. Returns its name too.
+pub(crate) fn read_series(args: &[ArrayRef]) -> Result<(ExampleSettings, String, SeriesRows)> {
     let settings = serde_json::from_str::<ExampleSettings>(&array_value_to_string(&args[0], 0)?);
-    let Some(settings) = settings.ok().filter(ExampleSettings::is_valid) else {
+    let Some(mut settings) = settings.ok().filter(ExampleSettings::is_valid) else {
         return exec_err!("{} is internal to the `forecast` section, and needs its settings", EXAMPLES_FUNCTION);
     };
     if *args[2].data_type() == DataType::Date32 && settings.frequency.is_some_and(|frequency| !frequency.has_whole_days()) {
         return exec_err!("`forecast.frequency` must be whole days, because the times are dates; for months, write `month`");
     }
-    let name = array_value_to_string(&args[1], 0)?;
-    let times = cast(&args[2], &DataType::Timestamp(TimeUnit::Microsecond, None))?;
+    if let (DataType::Date32, Some(calendar)) = (args[2].data_type(), &mut settings.calendar) {
+        calendar.zone = None;
+    }
+    let (names, table_end) = match args[1].as_struct_opt().map(StructArray::columns) {
+        Some([names, ends]) => (names, to_micros(&ends.slice(0, 1))?.iter().next().flatten()),
+        _ => (&args[1], None),
+    };
+    let name = array_value_to_string(names, 0)?;
+    let times = to_micros(&args[2])?;
     if times.null_count() > 0 {
         return exec_err!("the series `{}` has a row without a time; remove such rows in `prepare`", name);
     }
-    let values: Vec<Option<f64>> = values.iter().map(|value| value.filter(|value| !value.is_nan())).collect();
-    build_examples(&settings, times.as_primitive::<TimestampMicrosecondType>().values(), &values, args.len() > 4)
-        .map_err(|problem| exec_datafusion_err!("the series `{}` {}", name, problem))
+    let values = cast(&args[3], &DataType::Float64)?;
+    let values = values.as_primitive::<Float64Type>().iter().map(|value| value.filter(|value| !value.is_nan())).collect();
+    Ok((settings, name, SeriesRows { times: times.values().to_vec(), values, has_known_columns: args.len() > 4, table_end }))
 }
 
 /// Returns the examples with the fields of [`list_example_fields`].
-fn to_structs(examples: &[ForecastExample], time_type: &DataType, values: &ArrayRef, known: &[ArrayRef]) -> Result<StructArray> {
+fn to_structs(examples: &[ForecastExample], time_type: &DataType, known: &[ArrayRef]) -> Result<StructArray> {
     let rows: UInt64Array = examples.iter().map(|example| example.row.map(|row| row as u64)).collect();
-    let times = TimestampMicrosecondArray::from_iter_values(examples.iter().map(|example| example.time)).with_timezone_utc();
+    let times = |time: fn(&ForecastExample) -> i64| {
+        let times = TimestampMicrosecondArray::from_iter_values(examples.iter().map(time)).with_timezone_utc();
+        cast_with_options(&times, time_type, &CastOptions { safe: false, ..CastOptions::default() })
+    };
     let mut columns: Vec<ArrayRef> = vec![
-        cast_with_options(&times, time_type, &CastOptions { safe: false, ..CastOptions::default() })?,
-        take(values, &rows, None)?,
+        times(|example| example.time)?,
+        times(|example| example.origin_time)?,
+        Arc::new(examples.iter().map(|example| example.target).collect::<Float64Array>()),
         Arc::new(Int32Array::from_iter_values(examples.iter().map(|example| example.step as i32))),
         Arc::new(Int32Array::from_iter_values(examples.iter().map(|example| example.phase as i32))),
     ];
@@ -107,6 +131,8 @@ fn to_structs(examples: &[ForecastExample], time_type: &DataType, values: &Array
     columns.extend((0..NUMBER_NAMES.len()).map(|index| Arc::new(numbers(index)) as ArrayRef));
     let features = |index: usize| Float32Array::from_iter_values(examples.iter().map(|example| example.features[index]));
     columns.extend((0..FEATURE_NAMES.len()).map(|index| Arc::new(features(index)) as ArrayRef));
+    let calendar = |index: usize| Float32Array::from_iter_values(examples.iter().map(|example| example.calendar[index]));
+    columns.extend((0..CALENDAR_NAMES.len()).map(|index| Arc::new(calendar(index)) as ArrayRef));
     for column in known {
         columns.push(take(column, &rows, None)?);
     }

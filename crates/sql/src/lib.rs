@@ -12,6 +12,7 @@ pub mod conditional_calls;
 pub mod deadline;
 pub mod execution_context;
 mod forecast;
+mod forecast_survey;
 mod forward_scan;
 pub mod functions;
 mod global_distinct;

@@ -60,6 +60,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     }
     context.register_udwf(sheaf_spark::operators::range_value());
     context.register_udwf(crate::forecast::forecast_examples());
+    context.register_udwf(crate::forecast_survey::forecast_survey());
     context.register_udf(sort_key::tie_breaker());
     context.register_udf(normalize_bundle());
     let custom_aggregates =

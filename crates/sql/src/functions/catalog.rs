@@ -32,6 +32,7 @@ const HIDDEN: &[&str] = &[
     "calculate",
     "file_row_index",
     "forecast_examples",
+    "forecast_survey",
     "from_text",
     "fused_sums",
     "history_day",

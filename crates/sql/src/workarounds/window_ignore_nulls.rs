@@ -46,8 +46,13 @@ pub fn from_name_and_flags(name: &str, flags: WindowFlags) -> Option<Arc<WindowU
     all_default_window_functions()
         .into_iter()
         .chain(
-            [sheaf_spark::operators::range_value(), crate::forecast::forecast_examples(), crate::asof_value::asof_value()]
-                .map(Arc::new),
+            [
+                sheaf_spark::operators::range_value(),
+                crate::forecast::forecast_examples(),
+                crate::forecast_survey::forecast_survey(),
+                crate::asof_value::asof_value(),
+            ]
+            .map(Arc::new),
         )
         .find(|function| function.name() == name)
         .map(|function| with_flags(function, flags))

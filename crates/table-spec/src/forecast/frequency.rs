@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::duration::JobDuration;
 
 const HOUR_SECONDS: u64 = 3_600;
-const DAY_SECONDS: u64 = 24 * HOUR_SECONDS;
+pub(super) const DAY_SECONDS: u64 = 24 * HOUR_SECONDS;
 const WEEK_SECONDS: u64 = 7 * DAY_SECONDS;
 /// The mean length of a Gregorian month.
 const MONTH_SECONDS: u64 = 2_629_746;
@@ -56,6 +56,23 @@ impl SeriesFrequency {
         }
     }
 
+    /// Returns the whole months that a gap is close to. Weekends can move the rows at both of its ends.
+    pub(super) fn round_to_months(seconds: u64) -> Option<Self> {
+        let months = (seconds + MONTH_SECONDS / 2) / MONTH_SECONDS;
+        (months > 0 && seconds.abs_diff(months * MONTH_SECONDS) <= 2 * MONTH_TOLERANCE_SECONDS)
+            .then_some(Self::Months(months as u32))
+    }
+
+    /// Returns the number of periods in a day, if they are whole minutes that divide it. Opening hours need this.
+    pub(super) fn slots_per_day(self) -> Option<u16> {
+        let seconds = self.seconds();
+        (seconds.is_multiple_of(60) && DAY_SECONDS.is_multiple_of(seconds)).then(|| (DAY_SECONDS / seconds) as u16)
+    }
+
+    pub(super) fn micros(self) -> i64 {
+        i64::try_from(self.seconds()).unwrap_or(i64::MAX).saturating_mul(1_000_000)
+    }
+
     /// Returns the mean length of a period in seconds.
     pub fn seconds(self) -> u64 {
         match self {
@@ -87,6 +104,7 @@ impl SeriesFrequency {
     }
 
     /// Adds periods to the last time of a series, in microseconds. If its last two times end a month, so does the result.
+    /// Only models without a calendar use this.
     pub(super) fn advance(self, [previous, last]: [i64; 2], periods: usize) -> Option<i64> {
         let Self::Months(months) = self else {
             return last.checked_add(i64::try_from(self.seconds()).ok()?.checked_mul(periods as i64 * 1_000_000)?);

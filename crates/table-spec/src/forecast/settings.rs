@@ -2,10 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::calendar::{AbsentPeriods, OpeningHours, SeriesCalendar};
 use super::frequency::{MAX_SEASON, SeriesFrequency};
+use super::grid::TimeGrid;
 
 /// The longest horizon, in periods.
 pub const MAX_HORIZON: usize = 1_000;
+
+/// The longest series, which is processed in memory.
+pub(super) const MAX_PERIODS: i64 = 2_000_000;
 
 /// Specifies how a series becomes examples.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -17,6 +22,9 @@ pub struct ExampleSettings {
     pub frequency: Option<SeriesFrequency>,
     /// The lengths of at most two seasons, in ascending order. The default follows from the frequency.
     pub seasons: Option<Vec<usize>>,
+    /// The calendar. Models from before version 0.5 have none, and count elapsed time in UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calendar: Option<SeriesCalendar>,
     /// Whether the learner predicts a multiple of the baseline instead of a deviation, because it rejects negative targets.
     pub predicts_ratio: bool,
     /// The pairs of an origin and a later period that become examples.
@@ -46,10 +54,57 @@ impl ExampleSettings {
         (1..=MAX_HORIZON).contains(&self.horizon)
             && self.frequency.is_none_or(|frequency| frequency.seconds() > 0)
             && self.seasons.iter().flatten().all(|season| (1..=MAX_SEASON).contains(season))
+            && self.calendar.as_ref().is_none_or(|calendar| calendar.is_valid(self.frequency))
     }
 
     /// Returns the configured seasons, or those of the calendar.
     pub fn seasons_at(&self, frequency: SeriesFrequency) -> Vec<usize> {
-        self.seasons.clone().unwrap_or_else(|| frequency.calendar_seasons())
+        let seasons = self.seasons.clone().or_else(|| self.opening_hours().map(OpeningHours::list_seasons));
+        seasons.unwrap_or_else(|| frequency.calendar_seasons())
+    }
+
+    /// Returns the name of the time zone, unless it is UTC.
+    pub fn zone(&self) -> Option<&str> {
+        self.calendar.as_ref()?.zone.as_deref()
+    }
+
+    fn opening_hours(&self) -> Option<&OpeningHours> {
+        self.calendar.as_ref()?.open.as_ref()
+    }
+
+    /// Returns whether absent periods are zero.
+    pub fn fills_zeros(&self) -> bool {
+        self.calendar.as_ref().is_some_and(|calendar| calendar.absent == Some(AbsentPeriods::Zero))
+    }
+
+    /// Returns the name of the frequency, with the opening hours.
+    pub fn describe_frequency(&self, frequency: SeriesFrequency) -> String {
+        match self.opening_hours() {
+            Some(open) if *open == OpeningHours::business_days() => "business_day".to_owned(),
+            Some(open) => format!("{frequency}, {} per week", open.count_per_week()),
+            None => frequency.to_string(),
+        }
+    }
+
+    /// Returns a time shortly before the last `periods` open periods that precede `end`. `newest` is the time of the latest
+    /// row, and all times are microseconds. Returns `None` without a frequency, or if the time is out of range.
+    pub fn count_back(&self, newest: i64, end: i64, periods: u32) -> Option<i64> {
+        let grid = TimeGrid::new(self.frequency?, self.zone(), &[newest]);
+        let mut index = grid.measure(end).round() as i64;
+        index += i64::from(grid.find_time(index)? < end);
+        match self.opening_hours() {
+            None => index -= i64::from(periods),
+            Some(_) if i64::from(periods) > MAX_PERIODS => return None,
+            Some(open) => {
+                for _ in 0..periods {
+                    index -= 1;
+                    while open.rank(grid.find_period(index)?).is_none() {
+                        index -= 1;
+                    }
+                }
+            }
+        }
+        // Other series may have their rows earlier in the period.
+        grid.find_time(index)?.checked_sub(grid.frequency.micros() / 4 * 3)
     }
 }

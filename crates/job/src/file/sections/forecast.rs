@@ -3,9 +3,13 @@
 use serde_json::{Value, json};
 use sheaf_learn::registry;
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_table_spec::forecast::{ExampleSelection, ExampleSettings, MAX_HORIZON, MAX_SEASON, SeriesFrequency};
+use sheaf_table_spec::SqlDialect;
+use sheaf_table_spec::forecast::{
+    AbsentPeriods, ExampleSelection, ExampleSettings, MAX_HORIZON, MAX_SEASON, OpeningHours, SeriesCalendar, SeriesFrequency,
+};
 
 use super::columns_schema;
+use super::history::read_zone;
 use super::split::note_ambiguous_minutes;
 use crate::file::reader::{JobFileReader, MapGrammar};
 use crate::file::yaml::YamlNode;
@@ -14,7 +18,7 @@ use crate::{Job, PeriodStart, SplitSpec, TimeSplit, TrainSpec};
 
 const FORECAST: MapGrammar = MapGrammar {
     description: "`forecast`",
-    keys: &["horizon", "frequency", "seasons", "known"],
+    keys: &["horizon", "frequency", "seasons", "known", "absent", "holidays", "zone"],
     hidden: &[],
     reserved: &[],
     migration_hints: &[
@@ -23,6 +27,9 @@ const FORECAST: MapGrammar = MapGrammar {
         ("freq", "write `frequency`"),
         ("season_length", "write `seasons`"),
         ("known_covariates", "write `known`"),
+        ("time_zone", "write `zone`"),
+        ("timezone", "write `zone`"),
+        ("fill", "write `absent: zero`"),
         ("series", "write `columns: {group: …}`"),
         ("intervals", "write `evaluate: {prediction_intervals: 0.8}`"),
         ("level", "write `evaluate: {prediction_intervals: 0.8}`"),
@@ -55,9 +62,15 @@ pub fn read(
             .set_hint("write `columns: {target: units, time: day, group: shop}`, where `group` identifies a series");
         return None;
     };
+    let mut calendar = SeriesCalendar {
+        zone: fields.get("zone").and_then(|n| read_zone(reader, n, "forecast")),
+        absent: fields.get("absent").and_then(|n| read_absent(reader, n)),
+        ..SeriesCalendar::default()
+    };
     let examples = ExampleSettings {
         horizon,
-        frequency: fields.get("frequency").and_then(|n| read_frequency(reader, n)),
+        frequency: fields.get("frequency").and_then(|n| read_frequency(reader, n, &mut calendar)),
+        calendar: Some(calendar),
         seasons: fields.get("seasons").map(|n| read_seasons(reader, n)),
         predicts_ratio: learners.iter().any(needs_positive_target),
         selection: ExampleSelection::History { origins_per_row: 1, cutoffs: Vec::new() },
@@ -68,7 +81,13 @@ pub fn read(
             .error_at("forecast.known", format!("`{name}` is the target, the time or part of `columns.group`"))
             .set_hint("list only other columns, such as prices and holidays");
     }
-    let forecast = ForecastSpec { series, time, target, known, examples };
+    if examples.fills_zeros() && !known.is_empty() {
+        reader
+            .error_at("forecast.absent", "a period without a row has no values of `forecast.known`")
+            .set_hint("join the target to the table of the known columns in `prepare`, and fill its past values with `coalesce`");
+    }
+    let holidays = fields.get("holidays").and_then(|n| read_holidays(reader, n, job));
+    let forecast = ForecastSpec { series, time, target, known, holidays, examples };
     forecast.assign_roles(&mut job.columns);
     if job.evaluate.prediction_intervals.is_some() || learners.iter().any(TrainSpec::is_auto) {
         add_validation_period(
@@ -79,14 +98,50 @@ pub fn read(
     Some(Box::new(forecast))
 }
 
-fn read_frequency(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<SeriesFrequency> {
+fn read_absent(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<AbsentPeriods> {
+    Some(match reader.keyword(node, "forecast.absent", &["zero", "missing", "closed"], &[])? {
+        "zero" => AbsentPeriods::Zero,
+        "missing" => AbsentPeriods::Missing,
+        _ => AbsentPeriods::Closed,
+    })
+}
+
+/// Returns the name of the table. Without `prepare`, the series are in the last other table.
+fn read_holidays(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &mut Job) -> Option<String> {
+    let name = reader.name(node, "forecast.holidays")?;
+    let Some(position) = job.tables.iter().position(|table| table.name == name) else {
+        reader
+            .error_at("forecast.holidays", format!("unknown table `{name}`"))
+            .set_hint("add a table with the dates of the holidays to `tables`, and name it here");
+        return None;
+    };
+    if job.prepare.is_none() && position + 1 == job.tables.len() {
+        match job.tables.as_slice() {
+            [.., series, holidays] if holidays.sql.is_none() || position == 1 => {
+                job.prepare = Some(format!("SELECT * FROM {}", SqlDialect::Sheaf.quote(&series.name)));
+            }
+            _ => {
+                reader
+                    .error_at("forecast.holidays", "the last table must hold the series")
+                    .set_hint("list the holidays before it");
+            }
+        }
+    }
+    Some(name)
+}
+
+fn read_frequency(reader: &mut JobFileReader<'_>, node: &YamlNode, calendar: &mut SeriesCalendar) -> Option<SeriesFrequency> {
     let text = reader.name(node, "forecast.frequency")?;
+    if text == "business_day" {
+        calendar.open = Some(OpeningHours::business_days());
+        return SeriesFrequency::parse("day");
+    }
     note_ambiguous_minutes(reader, node, "forecast.frequency", &text);
     let frequency = SeriesFrequency::parse(&text);
     if frequency.is_none() {
         reader
             .report_expected(node, "forecast.frequency", "the length of a period")
-            .set_hint("write hour, day, week, month, quarter, year, or a duration such as `15min`");
+            .set_hint("write hour, day, business_day, week, month, quarter, year, or a duration such as `15min`");
     }
     frequency
 }
@@ -170,9 +225,12 @@ pub fn schema() -> Value {
         "additionalProperties": false,
         "properties": {
             "horizon": {"type": "integer", "minimum": 1, "maximum": MAX_HORIZON, "description": "Number of periods to forecast"},
-            "frequency": {"type": "string", "description": "hour, day, week, month, quarter, year, or a duration; inferred by default"},
+            "frequency": {"type": "string", "description": "hour, day, business_day, week, month, quarter, year, or a duration; inferred by default"},
             "seasons": {"oneOf": [season, {"type": "array", "items": season, "maxItems": 2}]},
-            "known": columns_schema()
+            "known": columns_schema(),
+            "absent": {"enum": ["zero", "missing", "closed"], "description": "Meaning of a period without a row"},
+            "holidays": {"type": "string", "description": "Table with the dates of holidays, and optionally their names"},
+            "zone": {"type": "string", "description": "Time zone of the calendar; by default that of the time column"}
         }
     })
 }

@@ -144,7 +144,7 @@ pub fn read(reader: &mut JobFileReader<'_>, section_entry: &YamlEntry, tables: &
     }
 }
 
-fn read_zone(reader: &mut JobFileReader<'_>, node: &YamlNode, section: &str) -> Option<String> {
+pub(super) fn read_zone(reader: &mut JobFileReader<'_>, node: &YamlNode, section: &str) -> Option<String> {
     let key_path = join(section, ZONE);
     let zone = reader.name(node, &key_path)?;
     if TimeZoneSpec::parse(&zone).is_none() {

@@ -30,7 +30,8 @@ use crate::workarounds::window_ignore_nulls::with_null_treatment;
 const ROW_BASED_FUNCTIONS: [&str; 8] =
     ["first_value", "lag", "last_value", "lead", "nth_value", "ntile", "row_number", "spark_op_range_value"];
 /// Window functions that compare a row with its peers, or that reject peers.
-const PEER_BASED_FUNCTIONS: [&str; 5] = ["cume_dist", "dense_rank", "forecast_examples", "percent_rank", "rank"];
+const PEER_BASED_FUNCTIONS: [&str; 6] =
+    ["cume_dist", "dense_rank", "forecast_examples", "forecast_survey", "percent_rank", "rank"];
 
 /// The ordering requirement of a window function.
 enum OrderRequirement {

@@ -1,0 +1,286 @@
+//! Series surveys: infer the frequency and the opening hours of a table, and report the series that do not fit them.
+//!
+//! A window function lists the *facts* of each series, and SQL adds them up, so a survey is small for any table.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::aligned::{AlignedSeries, SeriesRows};
+use super::calendar::{OpeningHours, SeriesCalendar, locate_in_week};
+use super::frequency::{DAY_SECONDS, SeriesFrequency};
+use super::grid::{DAY, SECOND, TimeGrid, choose_zone, format_time, has_monthly_dates, number_period, to_local};
+use super::settings::{ExampleSelection, ExampleSettings};
+
+const MINUTE: i64 = 60 * SECOND;
+
+/// The purpose of a survey.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SurveyPurpose {
+    /// To infer the calendar. Holds the time zone that the files state, because SQL sees their timestamps in UTC.
+    Infer(Option<String>),
+    /// To compare the series with the calendar.
+    Check,
+}
+
+/// A property of a series, which has an amount and may have a key. Times are seconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SeriesFact {
+    /// The number of values.
+    Values,
+    /// The time of the last value.
+    End,
+    /// The time from the first value to the last.
+    Span,
+    /// The series has a time zone, which replaces its name as the label.
+    Zone,
+    /// The number of values in the minute of the week that is the key.
+    Minute,
+    /// The number of open periods without a row.
+    Absent,
+    /// The number of rows outside the opening hours.
+    OutsideHours,
+    /// The series has a lower frequency.
+    LowerFrequency,
+    /// The number of held-out values that are not forecast.
+    LeftOut,
+    /// The number of held-out values that are forecast from a constant history.
+    Unchanged,
+    /// The number of future periods in which the series is closed.
+    Closed,
+    /// The time of the last forecast.
+    ForecastEnd,
+    /// The number of distances between values that equal the key. From here on, the number of keys is unbounded.
+    Gap,
+    /// The next value is due at the time that is the key.
+    Due,
+}
+
+/// The amount of each fact and key.
+pub type SeriesFacts = BTreeMap<(SeriesFact, i64), i64>;
+
+/// Returns the facts of one series.
+///
+/// # Errors
+/// Returns the end of a sentence about the series if it is checked and its rows do not fit the frequency.
+pub fn list_facts(settings: &ExampleSettings, purpose: &SurveyPurpose, rows: &SeriesRows) -> Result<SeriesFacts, String> {
+    let times: Vec<i64> = rows.times.iter().zip(&rows.values).filter_map(|(time, value)| value.map(|_| *time)).collect();
+    let Some((first, last)) = times.first().zip(times.last()) else { return Ok(SeriesFacts::new()) };
+    let mut facts = match purpose {
+        SurveyPurpose::Infer(_) => describe_times(settings, &times),
+        SurveyPurpose::Check => check_series(settings, rows, &times)?,
+    };
+    facts.retain(|_, amount| *amount != 0);
+    facts.insert((SeriesFact::Values, 0), times.len() as i64);
+    facts.insert((SeriesFact::End, 0), last.div_euclid(SECOND));
+    facts.insert((SeriesFact::Span, 0), last / SECOND - first / SECOND);
+    Ok(facts)
+}
+
+fn describe_times(settings: &ExampleSettings, times: &[i64]) -> SeriesFacts {
+    let zone = choose_zone(settings.zone(), times);
+    let is_monthly = has_monthly_dates(zone, times);
+    let mut facts = SeriesFacts::from([((SeriesFact::Zone, 0), i64::from(settings.zone().is_some()))]);
+    for time in times {
+        *facts.entry((SeriesFact::Minute, to_local(zone, *time).rem_euclid(7 * DAY) / MINUTE)).or_default() += 1;
+    }
+    for pair in times.windows(2).filter(|pair| pair[0] < pair[1]) {
+        let on_clock = to_local(zone, pair[1]).saturating_sub(to_local(zone, pair[0]));
+        let gap = if on_clock > 0 && on_clock % DAY == 0 { on_clock } else { pair[1].saturating_sub(pair[0]) };
+        let seconds = (gap.saturating_add(SECOND / 2) / SECOND) as u64;
+        // Only the dates tell a quarter of 91 days from 13 weeks.
+        let months = SeriesFrequency::round_to_months(seconds).filter(|_| is_monthly);
+        let frequency = months.unwrap_or_else(|| SeriesFrequency::from_usual_gap(seconds));
+        *facts.entry((SeriesFact::Gap, frequency.seconds() as i64)).or_default() += 1;
+    }
+    facts
+}
+
+/// `times` are those of the rows that have a value.
+fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) -> Result<SeriesFacts, String> {
+    let Some(series) = AlignedSeries::new(settings, rows)? else {
+        return Ok(SeriesFacts::from([((SeriesFact::OutsideHours, 0), times.len() as i64)]));
+    };
+    let mut facts = SeriesFacts::new();
+    let last = series.points[series.last_observed()];
+    let closures = series.find_closures()?;
+    let is_future = settings.selection == ExampleSelection::Future;
+
+    let is_wanted = |row: &usize| rows.values[*row].is_some() || (is_future && rows.has_known_columns && *row > last.row);
+    let kept = series.points.iter().filter(|point| point.has_row && is_wanted(&point.row)).count();
+    let mut counts = vec![(SeriesFact::OutsideHours, (0..rows.times.len()).filter(is_wanted).count() - kept)];
+    if series.has_lower_frequency() {
+        counts.push((SeriesFact::LowerFrequency, 1));
+    } else {
+        counts
+            .push((SeriesFact::Absent, series.list_absent()?.iter().filter(|point| !series.is_closed(&closures, point)).count()));
+        let mut due = series.advance(&last)?;
+        while series.is_closed(&closures, &due) {
+            due = series.advance(&due)?;
+        }
+        facts.insert((SeriesFact::Due, due.time.div_euclid(SECOND)), 1);
+    }
+
+    let cutoffs = match &settings.selection {
+        ExampleSelection::History { cutoffs, .. } => cutoffs.clone(),
+        ExampleSelection::Latest => vec![series.find_latest_cutoff(settings.horizon)],
+        ExampleSelection::Future => Vec::new(),
+    };
+    if let Some(start) = cutoffs.first() {
+        let pairs = series.backtest_pairs(&cutoffs, settings.horizon);
+        let held_out = series.observed.iter().filter(|point| series.points[**point].time >= *start).count();
+        let first_change = series.observed.iter().find(|point| series.points[**point].value != series.points[0].value);
+        let unchanged = pairs.iter().filter(|(origin, _)| first_change.is_none_or(|change| origin < change)).count();
+        counts.extend([(SeriesFact::LeftOut, held_out - pairs.len()), (SeriesFact::Unchanged, unchanged)]);
+    } else if is_future {
+        let pairs = series.select_pairs(settings, rows.has_known_columns)?;
+        counts.push((SeriesFact::Closed, if rows.has_known_columns { 0 } else { settings.horizon - pairs.len() }));
+        facts.extend(pairs.last().map(|(_, point)| ((SeriesFact::ForecastEnd, 0), point.time.div_euclid(SECOND))));
+    }
+    facts.extend(counts.into_iter().map(|(fact, count)| ((fact, 0), count as i64)));
+    Ok(facts)
+}
+
+/// The total of one fact and key over all series.
+#[derive(Debug, Clone)]
+pub struct FactTotal {
+    /// The number of the [`SeriesFact`].
+    pub fact: i64,
+    /// The key, or 0.
+    pub key: i64,
+    /// The number of series that have the fact.
+    pub series: i64,
+    /// The sum of their amounts.
+    pub sum: i64,
+    /// The largest amount.
+    pub max: i64,
+    /// The first of their names.
+    pub label: String,
+}
+
+/// The size of a table of series.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct SeriesSizes {
+    /// The number of series that have a value.
+    pub series: u64,
+    /// The number of values, with an estimate of the zeros of absent periods.
+    pub values: u64,
+    /// The number of open periods of the longest series. With opening hours, it is an estimate.
+    pub longest: u64,
+}
+
+/// The result of a survey, in any order.
+#[derive(Debug, Clone)]
+pub struct SeriesSurvey(pub Vec<FactTotal>);
+
+impl SeriesSurvey {
+    fn list(&self, fact: SeriesFact) -> impl Iterator<Item = &FactTotal> {
+        self.0.iter().filter(move |total| total.fact == fact as i64)
+    }
+
+    fn find(&self, fact: SeriesFact) -> Option<&FactTotal> {
+        self.list(fact).next()
+    }
+
+    /// Completes the frequency and the calendar. Returns `None` if no series has two values.
+    pub fn infer(&self, settings: &mut ExampleSettings) -> Option<SeriesSizes> {
+        let usual_gap = self.list(SeriesFact::Gap).max_by_key(|gap| (gap.sum, Reverse(gap.key)))?.key;
+        let frequency = *settings.frequency.get_or_insert(SeriesFrequency::from_usual_gap(usual_gap as u64));
+        let span = self.find(SeriesFact::Span)?;
+        let mut open_share = 1.0;
+        if let Some(calendar) = &mut settings.calendar {
+            calendar.zone = self.find(SeriesFact::Zone).map(|zone| zone.label.clone());
+            calendar.history_days = (span.max as u64 / DAY_SECONDS) as u32 + 1;
+            // Opening hours would change the meaning of seasons that the user has counted in all periods.
+            if calendar.open.is_none() && (settings.seasons.is_none() || calendar.absent.is_some()) {
+                calendar.open = self.infer_opening_hours(calendar, frequency);
+            }
+            if let Some(open) = &calendar.open {
+                open_share = (open.count_per_week() as u64 * frequency.seconds()) as f64 / (7 * DAY_SECONDS) as f64;
+            }
+        }
+
+        let count_periods = |seconds: i64| (open_share * seconds as f64 / frequency.seconds() as f64).round() as u64;
+        let end = self.find(SeriesFact::End)?;
+        let series = end.series as u64;
+        let values = match settings.fills_zeros() {
+            true => count_periods(span.sum + end.max.saturating_mul(end.series) - end.sum) + series,
+            false => self.find(SeriesFact::Values)?.sum as u64,
+        };
+        Some(SeriesSizes { series, values, longest: count_periods(span.max) + 1 })
+    }
+
+    fn infer_opening_hours(&self, calendar: &SeriesCalendar, frequency: SeriesFrequency) -> Option<OpeningHours> {
+        let slots_per_day = frequency.slots_per_day()?;
+        let mut is_used = vec![false; 7 * usize::from(slots_per_day)];
+        for minute in self.list(SeriesFact::Minute) {
+            is_used[usize::from(locate_in_week(number_period(frequency, minute.key * MINUTE), slots_per_day).1)] = true;
+        }
+        let open = OpeningHours::from_flags(&is_used);
+        let span = self.find(SeriesFact::Span)?;
+        let periods = span.sum as f64 / (7 * DAY_SECONDS) as f64 * open.count_per_week() as f64 + span.series as f64;
+        let values = self.find(SeriesFact::Values)?.sum as f64;
+        calendar.closes_unused_slots(&is_used, span.max / DAY_SECONDS as i64, values, periods).then_some(open)
+    }
+
+    /// Returns the warnings of a survey that checked the series against these settings.
+    pub fn list_warnings(&self, settings: &ExampleSettings) -> Vec<String> {
+        let (Some(calendar), Some(frequency), Some(end)) = (&settings.calendar, settings.frequency, self.find(SeriesFact::End))
+        else {
+            return Vec::new();
+        };
+        let period = settings.describe_frequency(frequency);
+        let name_series = |count: i64, label: &str| format!("{count} of {} series, such as `{label}`", end.series);
+        let mut warnings = Vec::new();
+        let mut warn = |fact: SeriesFact, problem: &str, advice: &str| {
+            let Some(total) = self.find(fact) else { return };
+            let amount = if fact == SeriesFact::LowerFrequency { String::new() } else { format!("{} in ", total.sum) };
+            warnings.push(format!("forecast: {problem}: {amount}{}; {advice}", name_series(total.series, &total.label)));
+        };
+        warn(
+            SeriesFact::LowerFrequency,
+            &format!("series with a lower frequency than the model's ({period})"),
+            "each value counts as that of one period, so train another model for these series",
+        );
+        if calendar.absent.is_none() {
+            warn(
+                SeriesFact::Absent,
+                &format!("periods ({period}) that have no row"),
+                "they count as missing values, not as zeros; train with `forecast.absent` set to zero, missing or closed",
+            );
+            warn(
+                SeriesFact::Closed,
+                "periods that are not forecast",
+                "the series has never had a value at that time of the week or on that holiday; train with `forecast.absent` set \
+                 to closed to confirm this, or to missing to forecast them",
+            );
+        }
+        warn(
+            SeriesFact::OutsideHours,
+            &format!("rows that are left out because they are outside the model's periods ({period})"),
+            &format!("to use them, train with `frequency: {frequency}` and `absent: missing`"),
+        );
+        warn(
+            SeriesFact::LeftOut,
+            "held-out rows that are left out of the backtests",
+            "they start a series, or follow the previous value by more than `forecast.horizon`",
+        );
+        warn(SeriesFact::Unchanged, "held-out rows that are left out of `mase`", "the series had never changed before them");
+
+        let grid = TimeGrid::new(frequency, settings.zone(), &[end.max * SECOND]);
+        let overdue = || self.list(SeriesFact::Due).filter(|due| due.key <= end.max);
+        if let Some(oldest) = overdue().min_by_key(|due| due.key) {
+            let [due, end] = [oldest.key, end.max].map(|seconds| format_time(to_local(grid.zone, seconds * SECOND)));
+            warnings.push(format!(
+                "forecast: series that ended before {end}: {}, whose forecast starts at {due}; remove them, add their latest \
+                 rows, or train with `absent: zero`",
+                name_series(overdue().map(|due| due.series).sum(), &oldest.label)
+            ));
+        }
+        let last_date = grid.find_date(self.find(SeriesFact::ForecastEnd).unwrap_or(end).max * SECOND);
+        warnings.extend(calendar.check_holiday_range(last_date));
+        warnings
+    }
+}
