@@ -384,7 +384,9 @@ fn describe_plan(
     phases.extend(job.train.as_ref().map(|_| "train"));
     // The `decide` phase fits the calibration and selects the decision threshold.
     phases.extend((job.evaluate.calibrate.is_some() || job.evaluate.threshold.is_some()).then_some("decide"));
+    phases.extend(job.refits_forecast().then_some("backtest"));
     phases.extend(job.evaluate.prediction_intervals.map(|_| "fit intervals"));
+    phases.extend(job.refits_forecast().then_some(["fit features again", "train"]).into_iter().flatten());
     let is_evaluated = |train: &&TrainSpec| {
         (job.columns.target.is_some() && task_of(train).has_metrics()) || task_of(train).is_evaluated_without_target()
     };

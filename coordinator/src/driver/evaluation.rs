@@ -36,7 +36,7 @@ pub async fn evaluate(
 }
 
 /// Runs the `evaluate` phase, which computes the metrics of each data split.
-async fn compute_metrics(
+pub(super) async fn compute_metrics(
     driver: &mut JobDriver,
     job: &Job,
     dataset: &Dataset,

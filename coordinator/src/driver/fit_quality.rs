@@ -35,9 +35,7 @@ fn describe_rise(model: &Model, report: &JobReportBuilder) -> Option<String> {
 fn describe_held_out_loss(train: &TrainSpec, model: &Model, report: &JobReportBuilder) -> Option<String> {
     // Class weights and quantiles move the predictions away from the mean on purpose.
     let is_set = |name: &str| train.params.get(name).is_some_and(|value| !value.is_null() && value != "none");
-    let is_quantile =
-        ["objective", "loss"].iter().any(|name| train.params.get(*name).and_then(Value::as_str) == Some("quantile"));
-    if is_set("class_weight") || is_quantile || train.algorithm == sheaf_learn::algorithms::quantile_regression::ENTRY.name {
+    if is_set("class_weight") || predicts_quantile(train) {
         return None;
     }
     let (split, [loss, constant_loss]) = report.metrics.as_ref()?.worse_than_constant.first_key_value()?;
@@ -50,4 +48,9 @@ fn describe_held_out_loss(train: &TrainSpec, model: &Model, report: &JobReportBu
          {constant_loss:.4}; it may overfit, so regularize it more, {calibration}or check that the {split} rows resemble the \
          training rows"
     ))
+}
+
+pub(super) fn predicts_quantile(train: &TrainSpec) -> bool {
+    ["objective", "loss"].iter().any(|name| train.params.get(*name).and_then(Value::as_str) == Some("quantile"))
+        || train.algorithm == sheaf_learn::algorithms::quantile_regression::ENTRY.name
 }

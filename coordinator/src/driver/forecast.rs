@@ -5,9 +5,9 @@
 use sheaf_dataflow::plan::plan;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::plan::DatasetPlan;
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::checks::outcome::CheckOutcome;
-use sheaf_job::{Job, PredictSection, SplitSpec, TimeSplit};
+use sheaf_job::{Job, PeriodStart, PredictSection, SplitSpec, TimeSplit};
 use sheaf_table_spec::forecast::ExampleSelection;
 
 use super::forecast_series::{check_series, resolve_calendar, too_short_error};
@@ -15,9 +15,14 @@ use super::job_report::describe_failed_checks;
 use super::job_stages::ResolvedJob;
 use super::{DatasetRole, JobDriver, checks, phases, split};
 use crate::validate::output_sections::plan_rows_to_score;
+use crate::validate::stops_early;
 
 /// A table with fewer rows gets several origins per row, up to about this many examples.
-const MIN_EXAMPLES: u64 = 100_000;
+const MIN_EXAMPLES: u64 = 30_000;
+/// The same for the job of a model from before version 0.5.
+const LEGACY_MIN_EXAMPLES: u64 = 100_000;
+/// With few series, the automatic validation period is lengthened to hold this many rows.
+const MIN_VALIDATION_ROWS: u64 = 300;
 
 /// The prepared rows of a job, and the outcomes of its checks.
 pub(super) struct CheckedRows {
@@ -42,8 +47,11 @@ pub(super) async fn prepare_and_check(
     if describe_failed_checks(&series.checks).is_some() {
         return Ok(series);
     }
-    let forecast_job = if job.model.is_none() { Some(Box::new(resolve(driver, job, &series).await?)) } else { None };
-    Box::pin(check_series(driver, forecast_job.as_deref().unwrap_or(job))).await?;
+    let mut forecast_job = if job.model.is_none() { Some(Box::new(resolve(driver, job, &series).await?)) } else { None };
+    let survey = Box::pin(check_series(driver, forecast_job.as_deref().unwrap_or(job))).await?;
+    if let Some(method) = forecast_job.as_mut().and_then(|job| job.forecast.as_mut()?.examples.method.as_mut()) {
+        method.season_reliability = survey.pool_season_reliability();
+    }
     let (plan, dataset) = prepare_as(driver, DatasetRole::Examples, forecast_job.as_deref().unwrap_or(job)).await?;
     if plan.dataset.source != planned.dataset.source {
         return Err(phases::input_changed_error());
@@ -70,13 +78,34 @@ async fn prepare_as(driver: &mut JobDriver, role: DatasetRole, job: &Job) -> Res
 
 /// Returns the job with the settings that depend on the data.
 async fn resolve(driver: &mut JobDriver, job: &Job, series: &CheckedRows) -> Result<Job, ExecutionError> {
-    let (job, sizes) = Box::pin(resolve_calendar(driver, job, &series.plan)).await?;
-    let job = split::resolve_split(driver, &job, &series.plan, &series.dataset).await?;
+    let (mut job, sizes) = Box::pin(resolve_calendar(driver, job, &series.plan)).await?;
+    let is_automatic = job.forecast.as_ref().is_some_and(|forecast| forecast.examples.has_automatic_validation());
+    if is_automatic
+        && let Some(SplitSpec::Time(TimeSplit { validation: Some(PeriodStart::Periods(periods)), .. })) = &mut job.split
+    {
+        *periods = (*periods).max(MIN_VALIDATION_ROWS.div_ceil(sizes.series.max(1)) as u32);
+    }
+    let mut job = split::resolve_split(driver, &job, &series.plan, &series.dataset).await?;
+    let has_validation = job.split.as_ref().is_some_and(SplitSpec::has_validation);
+    if is_automatic && !has_validation {
+        let problem = "the series are too short to hold out a validation period";
+        if job.tune.is_some() || job.learners().iter().any(|train| train.is_auto() || stops_early(train)) {
+            return Err(JobError::at("split", problem).hint("add history, or train without a search and early stopping").into());
+        }
+        job.evaluate.prediction_intervals = None;
+        driver.warn(format!("forecast: {problem}, so the model has no prediction intervals; add history"));
+    }
+
     let cutoffs = if let Some(SplitSpec::Time(split)) = &job.split { list_cutoffs(split) } else { Vec::new() };
-    let origins_per_row = (MIN_EXAMPLES / (sizes.values - sizes.series).max(1)).max(1) as usize;
-    let forecast =
-        job.forecast.as_ref().map(|forecast| forecast.selecting(ExampleSelection::History { origins_per_row, cutoffs }));
-    Ok(Job { forecast, ..job })
+    let settings = &mut job.forecast.as_mut().ok_or_else(|| ExecutionError::internal("the job is not a forecast"))?.examples;
+    let examples = if settings.method.is_some() { MIN_EXAMPLES } else { LEGACY_MIN_EXAMPLES };
+    let origins_per_row = (examples / (sizes.values - sizes.series).max(1)).max(1) as usize;
+    settings.selection = ExampleSelection::History { origins_per_row, cutoffs };
+    if let Some(method) = &mut settings.method {
+        method.has_rolling_origins = is_automatic && has_validation;
+        method.series = sizes.series;
+    }
+    Ok(job)
 }
 
 /// Returns the ascending start times of the backtests, the validation period and the test period, in microseconds.

@@ -49,13 +49,14 @@ pub(super) async fn resolve_calendar(
 }
 
 /// If the job is a forecast, warns about gaps, ended series, other frequencies, and the rows that its backtests leave out.
-pub(super) async fn check_series(driver: &mut JobDriver, job: &Job) -> Result<(), ExecutionError> {
-    let Some(settings) = job.calendar_settings() else { return Ok(()) };
+pub(super) async fn check_series(driver: &mut JobDriver, job: &Job) -> Result<SeriesSurvey, ExecutionError> {
+    let Some(settings) = job.calendar_settings() else { return Ok(SeriesSurvey(Vec::new())) };
     let role = DatasetRole::Survey(driver.phase_number);
-    for warning in run_survey(driver, job, role, SurveyPurpose::Check).await?.list_warnings(settings) {
+    let survey = run_survey(driver, job, role, SurveyPurpose::Check).await?;
+    for warning in survey.list_warnings(settings) {
         driver.warn(warning);
     }
-    Ok(())
+    Ok(survey)
 }
 
 async fn run_survey(

@@ -9,7 +9,7 @@ use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_dataflow::forecast::first_values_request;
 use sheaf_dataflow::split::SplitRule;
 use sheaf_errors::ExecutionError;
-use sheaf_job::forecast::{ForecastSpec, SERIES_COLUMN};
+use sheaf_job::forecast::{ForecastSpec, ORIGIN_COLUMN, SERIES_COLUMN};
 use sheaf_job::{Job, SplitSpec};
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics};
 use sheaf_learn_core::shard::DataSplit;
@@ -55,7 +55,7 @@ pub(super) async fn run(
     let start_seconds = (cutoff + 999_999).div_euclid(1_000_000);
     let position = format!("(CAST(to_unixtime({time}) - ({start_seconds}) AS DOUBLE) / {})", frequency.seconds());
     let mut runner = StageRunner::single(driver, data.dataset);
-    let samples = sample_series(&mut runner, forecast, data, model, &position).await?;
+    let samples = sample_series(&mut runner, forecast, data, model, &position, start_seconds).await?;
     let timings = runner.timings;
     driver.record_runner_timings(timings);
     let summary = ForecastSummary { samples, ..summary };
@@ -70,6 +70,7 @@ async fn sample_series(
     data: &EvaluationData<'_>,
     model: EvaluatedModel<'_>,
     position: &str,
+    start_seconds: i64,
 ) -> Result<Vec<SampleSeries>, ExecutionError> {
     // Rows are stored in the order of a hash, so the first ones belong to random series.
     let request = first_values_request(&data.plan.schema, &[SERIES_COLUMN], Some(format!("{position} >= 0")), SAMPLE_SERIES);
@@ -82,7 +83,9 @@ async fn sample_series(
         is_sampled += &format!(" OR {SERIES_COLUMN} = $series{index}");
     }
     let steps = forecast.examples.horizon.min(MAX_STEPS);
-    let filter = Some(format!("({is_sampled}) AND {position} >= -2 * {steps} AND {position} < {steps}"));
+    // Of the rolling origins, only the first is plotted.
+    let has_early_origin = format!("to_unixtime({ORIGIN_COLUMN}) < ({start_seconds})");
+    let filter = Some(format!("({is_sampled}) AND {has_early_origin} AND {position} >= -2 * {steps} AND {position} < {steps}"));
     let encoding = EncodingSpec { columns, filter, params, split: SplitRule::None, ..model.encoding.clone() };
 
     let mut job = Job::named("");

@@ -19,6 +19,7 @@ mod fit_quality;
 mod fitting;
 mod folds;
 mod forecast;
+mod forecast_backtest;
 mod forecast_series;
 mod forecast_summary;
 mod holdout;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::{Job, MetricThreshold};
@@ -101,6 +102,9 @@ pub async fn run(
                     baseline::qualified_reference(job, name)
                 ));
             }
+            if job.forecast.as_ref().is_some_and(|forecast| forecast.examples.method.is_some()) {
+                warn_about_legacy_forecasts(driver, &analysis).await?;
+            }
             driver.finish_phase(&analysis).await?;
             analysis
         }
@@ -114,6 +118,21 @@ pub async fn run(
         }
     }
     Ok(analysis)
+}
+
+/// A baseline is scored on the job's examples, whose features differ from those of a forecast from before version 0.5.
+async fn warn_about_legacy_forecasts(driver: &mut JobDriver, analysis: &ModelAnalysis) -> Result<(), ExecutionError> {
+    for BaselineAnalysis { model, .. } in analysis.baselines.values() {
+        let artifact = ModelArtifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
+        if !artifact.pipeline.inputs.iter().any(|(name, _)| name == "forecast_trend_strength") {
+            driver.warn(format!(
+                "the comparison with {} is only approximate, because it was trained on the forecast features of an earlier \
+                 release; for its exact metrics, evaluate it in a job with `model`",
+                model.pinned_reference()
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Runs the stages of the analysis for a job's model and its baselines.
@@ -239,6 +258,14 @@ impl ModelAnalyzer<'_> {
 }
 
 impl ModelAnalysis {
+    /// Adds the analysis of earlier splits.
+    pub fn add_splits(&mut self, earlier: Self) {
+        self.splits.extend(earlier.splits);
+        for (name, baseline) in earlier.baselines {
+            self.baselines.entry(name).and_modify(|later| later.splits.extend(baseline.splits));
+        }
+    }
+
     /// Returns the fairness metrics across the slices that have at least `min_rows` rows.
     pub fn disparities(&self, slices: &SlicedMetrics, min_rows: u64) -> GroupMetrics {
         let metrics = slices

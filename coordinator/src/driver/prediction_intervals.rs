@@ -31,6 +31,8 @@ use super::stage_runner::StageRunner;
 
 const PHASE: &str = "fit intervals";
 const MORE_ROWS_HINT: &str = "hold out more rows with `split.validation` or `split.folds`";
+/// The errors of a series are correlated, so a forecast with fewer series needs all of them for calibration.
+const MIN_ADAPTIVE_SERIES: u64 = 100;
 /// The generated features on which the width of a forecast's intervals may depend.
 const FORECAST_SCALE_INPUTS: [&str; 8] =
     ["lead", "age", "noise", "volatility", "smoothing_rate", "zero_fraction", "full_seasons", "known_effect"];
@@ -43,28 +45,31 @@ struct FittedIntervals {
 }
 
 /// Adds prediction intervals to the model if the job requests them, and returns their summary for the job result.
+/// If the model was refitted on its validation rows, `backtested` is the one from before.
 pub(super) async fn run(
     driver: &mut JobDriver,
     SearchJob(job): &SearchJob,
     data: &EvaluationData<'_>,
     folds: Option<&FoldResults>,
+    backtested: Option<&ModelArtifact>,
     artifact: &mut ModelArtifact,
 ) -> Result<Option<PredictionIntervalSummary>, ExecutionError> {
     let Some(level) = job.evaluate.prediction_intervals else { return Ok(None) };
-    let FittedIntervals { intervals, calibration_rows } = match driver.enter_phase(PHASE, "").await? {
+    let fitted: Option<FittedIntervals> = match driver.enter_phase(PHASE, "").await? {
         Some(fitted) => fitted,
         None => {
-            let models = load_holdout_models(driver, folds, artifact).await?;
+            let models = load_holdout_models(driver, folds, backtested.unwrap_or(&*artifact)).await?;
             let runner = StageRunner::single(driver, data.dataset);
             let mut fitter = IntervalFitter { runner, job, level, models, final_schema: &artifact.pipeline.schema, key: None };
             let fitted = fitter.fit().await.map_err(|error| error.context("evaluate.prediction_intervals"))?;
             let timings = fitter.runner.timings;
             driver.record_runner_timings(timings);
-            list_warnings(job, &fitted).into_iter().for_each(|warning| driver.warn(warning));
+            list_warnings(job, fitted.as_ref()).into_iter().for_each(|warning| driver.warn(warning));
             driver.finish_phase(&fitted).await?;
             fitted
         }
     };
+    let Some(FittedIntervals { intervals, calibration_rows }) = fitted else { return Ok(None) };
     let split = folds.map_or(DataSplit::Validation.name(), FoldResults::split_name).to_owned();
     let summary = PredictionIntervalSummary { level, split, calibration_rows, adaptive: intervals.scale.is_some() };
     artifact.model = artifact.model.clone().with_intervals(intervals);
@@ -75,7 +80,11 @@ pub(super) async fn run(
     Ok(Some(summary))
 }
 
-fn list_warnings(job: &Job, fitted: &FittedIntervals) -> Vec<String> {
+fn list_warnings(job: &Job, fitted: Option<&FittedIntervals>) -> Vec<String> {
+    let Some(fitted) = fitted else {
+        let advice = "add history, or lower `evaluate.prediction_intervals`";
+        return vec![format!("forecast: the backtest has too few rows, so the model has no prediction intervals; {advice}")];
+    };
     let mut warnings = Vec::new();
     // The intervals of a forecast always follow the scale of the series and the step.
     if job.forecast.is_none() && fitted.intervals.scale.is_none() && fitted.intervals.quantile > 0.0 {
@@ -103,12 +112,20 @@ struct IntervalFitter<'a> {
 }
 
 impl IntervalFitter<'_> {
-    async fn fit(&mut self) -> Result<FittedIntervals, ExecutionError> {
-        if let Some(fitted) = self.fit_adaptive().await? {
-            return Ok(fitted);
+    /// Returns `None` if the validation period that a forecast has chosen by itself has too few rows.
+    async fn fit(&mut self) -> Result<Option<FittedIntervals>, ExecutionError> {
+        let method = self.job.forecast.as_ref().and_then(|forecast| forecast.examples.method);
+        if method.is_none_or(|method| method.series >= MIN_ADAPTIVE_SERIES)
+            && let Some(fitted) = self.fit_adaptive().await?
+        {
+            return Ok(Some(fitted));
         }
         let scores = self.pool_scores(0, HoldoutPart::All, None).await?;
-        self.calibrate(&scores, None).ok_or_else(|| {
+        let fitted = self.calibrate(&scores, None);
+        if method.is_some_and(|method| method.is_validation_automatic) {
+            return Ok(fitted);
+        }
+        fitted.map(Some).ok_or_else(|| {
             let message =
                 format!("{} held-out rows are too few for the level {}; lower it, or {MORE_ROWS_HINT}", scores.rows, self.level);
             ExecutionError::from(LearnError::Data(message))
@@ -134,7 +151,7 @@ impl IntervalFitter<'_> {
 
     /// Returns the inputs of a forecast that are in the unit of a series, or from which trees could memorize a date.
     fn list_ignored_inputs(&self) -> Vec<String> {
-        if self.job.forecast.is_none() {
+        if self.job.forecast.as_ref().is_none_or(|forecast| forecast.examples.method.is_none()) {
             return Vec::new();
         }
         // An ensemble appends the number of the member to each name.

@@ -20,8 +20,8 @@ use super::publish::{publish, trained_model_id};
 use super::tune;
 use super::tune::stacking::StackedTrial;
 use super::{
-    DriverOutput, JobDriver, calibration, explain, leakage, model_analysis, predict, prediction_intervals, thresholds,
-    write_section,
+    DriverOutput, JobDriver, calibration, explain, forecast_backtest, leakage, model_analysis, predict, prediction_intervals,
+    thresholds, write_section,
 };
 use crate::driver::evaluation::evaluate;
 use crate::driver::job_report::JobReportBuilder;
@@ -62,10 +62,21 @@ pub(super) async fn run(
     };
     artifact.python = python.or_else(|| warm_start_model.as_ref()?.python.clone());
     report.decision = Box::pin(calibration::run(driver, &search, data, report.folds.as_ref(), &mut artifact)).await?;
+    let backtested = match job.refits_forecast() {
+        true => Some(Box::pin(forecast_backtest::refit(driver, job, train, data, &mut artifact, &mut report)).await?),
+        false => None,
+    };
     report.prediction_intervals =
-        Box::pin(prediction_intervals::run(driver, &search, data, report.folds.as_ref(), &mut artifact)).await?;
+        Box::pin(prediction_intervals::run(driver, &search, data, report.folds.as_ref(), backtested.as_ref(), &mut artifact))
+            .await?;
+    if let Some(first) = backtested {
+        Box::pin(forecast_backtest::evaluate_both(driver, job, data, first, &artifact, &mut report)).await?;
+    } else if artifact.pipeline.target.is_some() || artifact.model.task().is_evaluated_without_target() {
+        // An anomaly detector is evaluated only if the job has a target column.
+        Box::pin(evaluate(driver, job, data, &EncodingSpec::features(job, &artifact.pipeline), &artifact, &mut report)).await?;
+    }
     report.sha256 = artifact.sha256()?;
-    let violation = Box::pin(assess_model(driver, &selection.job, train, data, &artifact, &mut report)).await?;
+    let violation = assess_model(driver, &selection.job, train, &artifact, &mut report);
 
     // Publish the model, and run the `predict` section if it met its thresholds.
     let recorded = selection.job.for_record(submitted);
@@ -159,18 +170,16 @@ async fn train_single_model(
     Ok(artifact)
 }
 
-/// Evaluates the model, and warns about leakage and a poor fit. Returns the violation of a metric threshold, if any.
-async fn assess_model(
+/// Warns about leakage and a poor fit. Returns the violation of a metric threshold, if any.
+fn assess_model(
     driver: &mut JobDriver,
     SelectedJob(job): &SelectedJob,
     train: &TrainSpec,
-    data: &EvaluationData<'_>,
     artifact: &ModelArtifact,
     report: &mut JobReportBuilder,
-) -> Result<Option<String>, ExecutionError> {
-    // An anomaly detector is evaluated only if the job has a target column.
-    if artifact.pipeline.target.is_some() || artifact.model.task().is_evaluated_without_target() {
-        evaluate(driver, job, data, &EncodingSpec::features(job, &artifact.pipeline), artifact, report).await?;
+) -> Option<String> {
+    for warning in forecast_backtest::list_warnings(job, report) {
+        driver.warn(warning);
     }
     if let Some(warning) = leakage::check_target_leakage(job, artifact, report.metrics.as_ref(), report.folds.as_ref()) {
         driver.warn(warning);
@@ -178,5 +187,5 @@ async fn assess_model(
     for warning in super::fit_quality::check_fit(train, artifact.model.without_intervals(), report) {
         driver.warn(warning);
     }
-    Ok(thresholds::check_thresholds(job, report))
+    thresholds::check_thresholds(job, report)
 }

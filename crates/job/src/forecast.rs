@@ -9,6 +9,7 @@ use serde_json::json;
 use sheaf_learn::model::Model;
 use sheaf_learn::model::forecast::ForecastModel;
 use sheaf_numeric::time_series::FEATURE_NAMES;
+use sheaf_numeric::time_series::robust::EXTRA_FEATURE_NAMES;
 use sheaf_table_spec::forecast::{
     CALENDAR_NAMES, DATE_FEATURES, EXAMPLES_FUNCTION, ExampleSelection, ExampleSettings, NUMBER_NAMES,
 };
@@ -24,7 +25,8 @@ pub const STEP_COLUMN: &str = "forecast_step";
 pub const SERIES_COLUMN: &str = "forecast_series";
 /// The column that the learner is trained to predict.
 pub const SCALED_TARGET_COLUMN: &str = "forecast_scaled_target";
-const ORIGIN_COLUMN: &str = "forecast_origin";
+/// The column with the time of the origin.
+pub const ORIGIN_COLUMN: &str = "forecast_origin";
 const SERIES_VIEW: &str = "__series";
 
 /// The level of the prediction intervals, unless `evaluate` sets it.
@@ -153,6 +155,12 @@ impl ForecastSpec {
         let generated = ["step", "phase"].into_iter().chain(NUMBER_NAMES).chain(FEATURE_NAMES);
         let generated = generated.chain(self.calendar_names().iter().copied());
         outputs.extend(generated.map(|field| format!("__example['{field}'] AS {COLUMN_PREFIX}{field}")));
+        if self.examples.method.is_some() {
+            let relative = self.known.iter().flat_map(|name| [format!("change_{name}"), format!("deviation_{name}")]);
+            for (index, name) in EXTRA_FEATURE_NAMES.map(String::from).into_iter().chain(relative).enumerate() {
+                outputs.push(format!("__example['extra_{index}'] AS {}", quote(&format!("{COLUMN_PREFIX}{name}"))));
+            }
+        }
         format!(
             "SELECT * EXCEPT (__example, {replaced}), {outputs} FROM (\n\
              SELECT * EXCEPT (__examples{end}), unnest(__examples) AS __example FROM (\n\
@@ -185,6 +193,14 @@ impl EvaluateSpec {
 }
 
 impl Job {
+    /// Returns whether the job is a forecast that is trained again after the backtest on its automatic validation period.
+    /// A search has its own setting for that.
+    pub fn refits_forecast(&self) -> bool {
+        self.forecast.as_ref().is_some_and(|forecast| forecast.examples.has_automatic_validation())
+            && self.tune.is_none()
+            && self.split.as_ref().is_some_and(crate::SplitSpec::has_validation)
+    }
+
     /// Removes the tables that only supply the holidays of a forecast.
     pub fn remove_holiday_tables(&mut self) {
         let names = self.list_holiday_tables();

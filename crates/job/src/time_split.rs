@@ -137,7 +137,15 @@ impl TimeSplit {
         // Lay out the periods from the newest to the oldest, with a gap between them.
         let test = [period_start(&self.test, end, test_start), end];
         let before_test = if self.test.is_some() { test[0].saturating_sub(gap) } else { end };
-        let validation = [period_start(&self.validation, before_test, validation_start), before_test];
+        let mut validation = [period_start(&self.validation, before_test, validation_start), before_test];
+        if self.validation.is_some() && forecast.is_some_and(ExampleSettings::has_automatic_validation) {
+            // This period gets at most a third of the rows, and is left out unless two times remain for training.
+            let earlier = &even_quantiles[..even_quantiles.partition_point(|time| *time < before_test)];
+            validation[0] = earlier.get(earlier.len() * 2 / 3).map_or(oldest, |limit| validation[0].max(*limit));
+            if !earlier.iter().any(|time| *time > oldest && *time < validation[0].saturating_sub(gap)) {
+                return Self { validation: None, ..self.clone() }.resolve(times, forecast);
+            }
+        }
         let train_end = if self.validation.is_some() { validation[0].saturating_sub(gap) } else { before_test };
         for (name, is_requested, [from, to]) in
             [("test", self.test.is_some(), test), ("validation", self.validation.is_some(), validation)]

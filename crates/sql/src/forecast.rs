@@ -15,7 +15,9 @@ use arrow::util::display::array_value_to_string;
 use datafusion::common::{Result, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
 use datafusion::logical_expr::{PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
+use sheaf_numeric::hash::physical_row_id;
 use sheaf_numeric::time_series::FEATURE_NAMES;
+use sheaf_numeric::time_series::robust::EXTRA_FEATURE_NAMES;
 use sheaf_table_spec::forecast::{
     CALENDAR_NAMES, EXAMPLES_FUNCTION, ExampleSettings, ForecastExample, NUMBER_NAMES, SeriesRows, build_examples,
 };
@@ -53,13 +55,15 @@ impl WindowUDFImpl for ForecastExamplesFunc {
     }
 }
 
-fn list_example_fields<'a>(time_type: &DataType, known_types: impl Iterator<Item = &'a DataType>) -> Fields {
+fn list_example_fields<'a>(time_type: &DataType, known_types: impl ExactSizeIterator<Item = &'a DataType>) -> Fields {
     let mut fields = Vec::from(["time", "origin"].map(|name| Field::new(name, time_type.clone(), true)));
     fields.push(Field::new("target", DataType::Float64, true));
     fields.extend(["step", "phase"].map(|name| Field::new(name, DataType::Int32, true)));
     fields.extend(NUMBER_NAMES.map(|name| Field::new(name, DataType::Float64, true)));
     fields.extend(FEATURE_NAMES.map(|name| Field::new(name, DataType::Float32, true)));
     fields.extend(CALENDAR_NAMES.map(|name| Field::new(name, DataType::Float32, true)));
+    let extra_count = EXTRA_FEATURE_NAMES.len() + 2 * known_types.len();
+    fields.extend((0..extra_count).map(|index| Field::new(format!("extra_{index}"), DataType::Float32, true)));
     fields.extend(known_types.enumerate().map(|(index, ty)| Field::new(format!("known_{index}"), ty.clone(), true)));
     fields.into()
 }
@@ -110,7 +114,17 @@ pub(crate) fn read_series(args: &[ArrayRef]) -> Result<(ExampleSettings, String,
     }
     let values = cast(&args[3], &DataType::Float64)?;
     let values = values.as_primitive::<Float64Type>().iter().map(|value| value.filter(|value| !value.is_nan())).collect();
-    Ok((settings, name, SeriesRows { times: times.values().to_vec(), values, has_known_columns: args.len() > 4, table_end }))
+    let known = args[4..].iter().map(read_covariate).collect::<Result<Vec<_>>>()?;
+    let seed = physical_row_id(EXAMPLES_FUNCTION, &name, 0);
+    Ok((settings, name, SeriesRows { times: times.values().to_vec(), values, known, seed, table_end }))
+}
+
+fn read_covariate(column: &ArrayRef) -> Result<Vec<f64>> {
+    if !column.data_type().is_numeric() && *column.data_type() != DataType::Boolean {
+        return Ok(vec![f64::NAN; column.len()]);
+    }
+    let numbers = cast(column, &DataType::Float64)?;
+    Ok(numbers.as_primitive::<Float64Type>().iter().map(|value| value.unwrap_or(f64::NAN)).collect())
 }
 
 /// Returns the examples with the fields of [`list_example_fields`].
@@ -133,6 +147,10 @@ fn to_structs(examples: &[ForecastExample], time_type: &DataType, known: &[Array
     columns.extend((0..FEATURE_NAMES.len()).map(|index| Arc::new(features(index)) as ArrayRef));
     let calendar = |index: usize| Float32Array::from_iter_values(examples.iter().map(|example| example.calendar[index]));
     columns.extend((0..CALENDAR_NAMES.len()).map(|index| Arc::new(calendar(index)) as ArrayRef));
+    for index in 0..EXTRA_FEATURE_NAMES.len() + 2 * known.len() {
+        let values = examples.iter().map(|example| example.extra.get(index).copied().unwrap_or_default());
+        columns.push(Arc::new(Float32Array::from_iter_values(values)));
+    }
     for column in known {
         columns.push(take(column, &rows, None)?);
     }

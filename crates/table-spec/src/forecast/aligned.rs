@@ -10,7 +10,7 @@ use super::settings::{ExampleSettings, MAX_PERIODS};
 /// The fraction of a period by which a time may be off. It allows for months and daylight saving time.
 const TIME_TOLERANCE: f64 = 0.25;
 /// The largest magnitude of a value, whose square must be finite.
-const MAX_VALUE: f64 = 1e100;
+pub(super) const MAX_VALUE: f64 = 1e100;
 pub(super) const OUT_OF_RANGE: &str = "would be forecast beyond the range of times; shorten `forecast.horizon`";
 
 /// The rows of one series.
@@ -19,10 +19,18 @@ pub struct SeriesRows {
     pub times: Vec<i64>,
     /// The targets.
     pub values: Vec<Option<f64>>,
-    /// Whether the forecast has columns that are known in advance.
-    pub has_known_columns: bool,
+    /// The columns that are known in advance. A value that is missing or not a number is NaN.
+    pub known: Vec<Vec<f64>>,
+    /// A hash of the series' name, from which its origins are sampled.
+    pub seed: u128,
     /// If absent periods are zero, the latest time at which any series has a value.
     pub table_end: Option<i64>,
+}
+
+impl SeriesRows {
+    pub(super) fn has_known_columns(&self) -> bool {
+        !self.known.is_empty()
+    }
 }
 
 /// An open period of a series.

@@ -1,5 +1,6 @@
 //! Direct multi-step forecasting examples: computes the features of one series at each origin and step.
 
+use sheaf_numeric::time_series::robust::{RobustFeatures, round_ratio};
 use sheaf_numeric::time_series::{FEATURE_NAMES, ForecastOrigin, SeriesHistory, StepFeatures};
 
 use super::aligned::{AlignedSeries, SeriesRows};
@@ -10,6 +11,9 @@ use super::settings::{ExampleSelection, ExampleSettings};
 /// much larger jumps than the history can.
 const MAX_SCALED_TARGET: f64 = 10.0;
 const MAX_EXPLAINED_TARGET: f64 = 100.0;
+/// With the robust features, the bound follows the series' largest change, so that rare orders keep their size. It is at
+/// least one of these, without and with known columns.
+const MIN_TARGET_BOUNDS: [f64; 2] = [5.0, 20.0];
 
 /// One step of a forecast from one origin.
 pub struct ForecastExample {
@@ -31,6 +35,8 @@ pub struct ForecastExample {
     pub numbers: [Option<f64>; 6],
     /// The values of [`FEATURE_NAMES`].
     pub features: [f32; FEATURE_NAMES.len()],
+    /// The values of [`RobustFeatures::extra`], if the model has them.
+    pub extra: Vec<f32>,
     /// The values of [`CALENDAR_NAMES`].
     pub calendar: [f32; CALENDAR_NAMES.len()],
 }
@@ -50,12 +56,11 @@ pub fn build_examples(settings: &ExampleSettings, rows: &SeriesRows) -> Result<V
             _ => Ok(Vec::new()),
         };
     };
-    let mut pairs = series.select_pairs(settings, rows.has_known_columns)?.into_iter().peekable();
-    let seasons = settings.seasons_at(series.grid.frequency);
-    let seasons = [0, 1].map(|index: usize| seasons.get(index).copied().unwrap_or(1));
-    let is_explained = rows.has_known_columns || series.calendar.is_some_and(|calendar| !calendar.holidays.is_empty());
-    let max_target = if is_explained || settings.predicts_ratio { MAX_EXPLAINED_TARGET } else { MAX_SCALED_TARGET };
+    let mut pairs = series.select_pairs(settings, rows)?.into_iter().peekable();
+    let seasons = series.list_seasons(settings);
+    let is_explained = rows.has_known_columns() || series.calendar.is_some_and(|calendar| !calendar.holidays.is_empty());
     let mut history = SeriesHistory::new(seasons);
+    let mut robust_history = settings.method.map(|method| series.create_history(seasons, method.season_reliability, rows));
     let mut latest_period = -1;
     let mut examples = Vec::with_capacity(pairs.len());
     for (number, start) in series.points.iter().enumerate() {
@@ -64,14 +69,26 @@ pub fn build_examples(settings: &ExampleSettings, rows: &SeriesRows) -> Result<V
         if start.period > latest_period {
             latest_period = start.period;
             history.observe(latest_period as usize, value);
+            robust_history.iter_mut().for_each(|history| history.observe(latest_period as usize, value));
         }
+        if pairs.peek().is_none_or(|(origin, _)| *origin != number) {
+            continue;
+        }
+        let robust_origin = robust_history.as_mut().map(|history| history.summarize(settings.horizon));
         let mut origin = None;
         while let Some((_, point)) = pairs.next_if(|(origin, _)| *origin == number) {
             // This differs from the step only across a clock change, where it can exceed the horizon.
             let lead = (point.period - latest_period).max(1) as usize;
-            let features = origin.get_or_insert_with(|| ForecastOrigin::new(&history, settings.horizon)).features(lead);
+            let RobustFeatures { common: features, extra, largest_change } = match &robust_origin {
+                Some(origin) => origin.features(lead),
+                None => {
+                    let common = origin.get_or_insert_with(|| ForecastOrigin::new(&history, settings.horizon)).features(lead);
+                    RobustFeatures { common, extra: Vec::new(), largest_change: 0.0 }
+                }
+            };
             let (level, scale) = choose_level_and_scale(&features, settings.predicts_ratio);
             let target = point.value;
+            let scaled_target = target.map(|target| if scale > 0.0 { (target - level) / scale } else { 0.0 });
             examples.push(ForecastExample {
                 origin_row: start.row,
                 origin_time: start.time,
@@ -84,16 +101,31 @@ pub fn build_examples(settings: &ExampleSettings, rows: &SeriesRows) -> Result<V
                     Some(level),
                     Some(scale),
                     (!history.has_negative_values()).then_some(0.0),
-                    target.map(|target| ((target - level) / scale).clamp(-max_target, max_target)),
+                    scaled_target.map(|target| bound_target(target, settings, is_explained, largest_change)),
                     Some(history.seasonal_naive(lead)),
                     Some(history.naive_error()).filter(|error| *error > 0.0),
                 ],
                 features: features.values,
+                extra,
                 calendar: series.compute_calendar_features(start, &point),
             });
         }
     }
     Ok(examples)
+}
+
+fn bound_target(target: f64, settings: &ExampleSettings, is_explained: bool, largest_change: f64) -> f64 {
+    let clamp = |bound: f64| target.clamp(-bound, bound);
+    match settings.method {
+        None if is_explained || settings.predicts_ratio => clamp(MAX_EXPLAINED_TARGET),
+        None => clamp(MAX_SCALED_TARGET),
+        // Unlike `round_ratio`, this keeps a small ratio positive.
+        Some(_) if settings.predicts_ratio => f64::from(clamp(MAX_EXPLAINED_TARGET) as f32),
+        Some(_) => {
+            let min_bound = MIN_TARGET_BOUNDS[usize::from(is_explained)];
+            round_ratio(clamp((1.5 * largest_change).clamp(min_bound, MAX_EXPLAINED_TARGET)))
+        }
+    }
 }
 
 fn choose_level_and_scale(features: &StepFeatures, predicts_ratio: bool) -> (f64, f64) {

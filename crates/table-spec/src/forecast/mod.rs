@@ -7,6 +7,7 @@ mod calendar;
 mod examples;
 mod frequency;
 mod grid;
+mod history;
 mod origins;
 mod settings;
 mod survey;
@@ -15,7 +16,7 @@ pub use aligned::SeriesRows;
 pub use calendar::{AbsentPeriods, CALENDAR_NAMES, DATE_FEATURES, OpeningHours, SeriesCalendar};
 pub use examples::{ForecastExample, build_examples};
 pub use frequency::{MAX_SEASON, SeriesFrequency};
-pub use settings::{ExampleSelection, ExampleSettings, MAX_HORIZON};
+pub use settings::{ExampleSelection, ExampleSettings, ForecastMethod, MAX_HORIZON};
 pub use survey::{FactTotal, SeriesFact, SeriesFacts, SeriesSizes, SeriesSurvey, SurveyPurpose, list_facts};
 
 /// The name of the window function. Its arguments are [`ExampleSettings`] as JSON, the series' name, the time, the value,

@@ -1,8 +1,10 @@
 //! Forecast origins: pairs the periods of one series with the earlier ones from which they are forecast.
 
+use std::ops::Range;
+
 use sheaf_numeric::hash::salted_bits;
 
-use super::aligned::{AlignedSeries, OUT_OF_RANGE, SeriesPoint};
+use super::aligned::{AlignedSeries, OUT_OF_RANGE, SeriesPoint, SeriesRows};
 use super::grid::{format_time, to_local};
 use super::settings::{ExampleSelection, ExampleSettings};
 
@@ -11,15 +13,18 @@ pub(super) type ForecastPair = (usize, SeriesPoint);
 
 impl AlignedSeries<'_> {
     /// Returns the pairs of the examples, in ascending order.
-    pub(super) fn select_pairs(&self, settings: &ExampleSettings, has_known_columns: bool) -> Result<Vec<ForecastPair>, String> {
+    pub(super) fn select_pairs(&self, settings: &ExampleSettings, rows: &SeriesRows) -> Result<Vec<ForecastPair>, String> {
         let horizon = settings.horizon;
         let mut pairs = match &settings.selection {
             ExampleSelection::History { origins_per_row, cutoffs } => {
+                let (rolling_start, cutoffs) = settings.divide_cutoffs(cutoffs);
                 let end = cutoffs.first().copied().unwrap_or(i64::MAX);
-                [self.sample_pairs(end, horizon, *origins_per_row), self.backtest_pairs(cutoffs, horizon)].concat()
+                let seed = settings.method.map(|_| rows.seed);
+                let sampled = self.sample_pairs(rolling_start.unwrap_or(end)..end, horizon, *origins_per_row, seed);
+                [sampled, self.backtest_pairs(cutoffs, horizon)].concat()
             }
             ExampleSelection::Latest => self.backtest_pairs(&[self.find_latest_cutoff(horizon)], horizon),
-            ExampleSelection::Future if has_known_columns => self.planned_pairs(horizon)?,
+            ExampleSelection::Future if rows.has_known_columns() => self.planned_pairs(horizon)?,
             ExampleSelection::Future => self.future_pairs(horizon)?,
         };
         pairs.sort_unstable_by_key(|(origin, target)| (*origin, target.position));
@@ -69,16 +74,25 @@ impl AlignedSeries<'_> {
         Ok(pairs)
     }
 
-    /// Pairs each observation before `end` with evenly spaced origins, from a pseudorandom offset.
-    fn sample_pairs(&self, end: i64, horizon: usize, origins_per_row: usize) -> Vec<ForecastPair> {
+    /// Pairs each observation before the end of `rolling` with evenly spaced origins, from a pseudorandom offset.
+    ///
+    /// Within `rolling`, no origin precedes the last value before it, so a model of the earlier rows has not seen its future.
+    fn sample_pairs(&self, rolling: Range<i64>, horizon: usize, origins_per_row: usize, seed: Option<u128>) -> Vec<ForecastPair> {
+        let last_before = self.observed.partition_point(|point| self.points[*point].time < rolling.start).saturating_sub(1);
         let mut pairs = Vec::new();
-        for (index, point) in self.observed.iter().enumerate().skip(1).take_while(|(_, point)| self.points[**point].time < end) {
+        for (index, point) in
+            self.observed.iter().enumerate().skip(1).take_while(|(_, point)| self.points[**point].time < rolling.end)
+        {
             let target = self.points[*point];
-            let earlier = &self.observed[index.saturating_sub(horizon)..index];
+            let first = if index > last_before { last_before } else { 0 };
+            let earlier = &self.observed[index.saturating_sub(horizon).max(first)..index];
             let origins = &earlier[earlier.partition_point(|origin| self.points[*origin].position + horizon < target.position)..];
-            // The previous value gives each series its own offsets.
+            // Without a seed, the previous value gives each series its own offsets.
             let previous = self.points[self.observed[index - 1]].value.map_or(0, f64::to_bits);
-            let offset = (salted_bits(*point as u128, "forecast origin", previous) >> 32) as usize;
+            let bits = salted_bits(*point as u128, "forecast origin", seed.map_or(previous, |seed| seed as u64));
+            // The first rolling origin gets all its steps, which makes up for the late origins that have only early ones.
+            let is_first_horizon = index > last_before && origins.first() == Some(&self.observed[last_before]);
+            let offset = if is_first_horizon { 0 } else { (bits >> 32) as usize };
             let count = origins_per_row.min(origins.len());
             pairs.extend((0..count).map(|sample| (origins[(offset + sample * origins.len() / count) % origins.len()], target)));
         }

@@ -25,10 +25,27 @@ pub struct ExampleSettings {
     /// The calendar. Models from before version 0.5 have none, and count elapsed time in UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calendar: Option<SeriesCalendar>,
+    /// The settings of the robust features. Models from before version 0.5 have none, and keep their own features.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub method: Option<ForecastMethod>,
     /// Whether the learner predicts a multiple of the baseline instead of a deviation, because it rejects negative targets.
     pub predicts_ratio: bool,
     /// The pairs of an origin and a later period that become examples.
     pub selection: ExampleSelection,
+}
+
+/// The settings of the robust features, and of the backtest that calibrates a model before it is refitted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ForecastMethod {
+    /// Whether the job file has no validation period or folds, so that training chooses a period. It fills in the other fields.
+    pub is_validation_automatic: bool,
+    /// Whether the first cutoff starts that period. Its rows are forecast from rolling origins.
+    pub has_rolling_origins: bool,
+    /// The number of series.
+    pub series: u64,
+    /// The reliability of the rough and the smooth part of each season over all series, in thousandths.
+    pub season_reliability: [[u16; 2]; 2],
 }
 
 /// The purpose of the examples, which determines their origins.
@@ -61,6 +78,19 @@ impl ExampleSettings {
     pub fn seasons_at(&self, frequency: SeriesFrequency) -> Vec<usize> {
         let seasons = self.seasons.clone().or_else(|| self.opening_hours().map(OpeningHours::list_seasons));
         seasons.unwrap_or_else(|| frequency.calendar_seasons())
+    }
+
+    /// Returns whether training chooses the validation period, and may then refit the model on its rows.
+    pub fn has_automatic_validation(&self) -> bool {
+        self.method.is_some_and(|method| method.is_validation_automatic)
+    }
+
+    /// Divides the cutoffs into the start of the rolling origins, if there are any, and the others.
+    pub(super) fn divide_cutoffs<'a>(&self, cutoffs: &'a [i64]) -> (Option<i64>, &'a [i64]) {
+        match cutoffs {
+            [start, others @ ..] if self.method.is_some_and(|method| method.has_rolling_origins) => (Some(*start), others),
+            _ => (None, cutoffs),
+        }
     }
 
     /// Returns the name of the time zone, unless it is UTC.

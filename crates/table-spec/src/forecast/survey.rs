@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_numeric::time_series::robust::DEFAULT_RELIABILITY;
 
 use super::aligned::{AlignedSeries, SeriesRows};
 use super::calendar::{OpeningHours, SeriesCalendar, locate_in_week};
@@ -52,6 +53,10 @@ pub enum SeriesFact {
     Closed,
     /// The time of the last forecast.
     ForecastEnd,
+    /// The weight of the series in the reliability of the seasonal band that is the key, in millionths.
+    SeasonWeight,
+    /// That weight times the band's correlation between cycles.
+    SeasonCorrelation,
     /// The number of distances between values that equal the key. From here on, the number of keys is unbounded.
     Gap,
     /// The next value is due at the time that is the key.
@@ -108,7 +113,7 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
     let closures = series.find_closures()?;
     let is_future = settings.selection == ExampleSelection::Future;
 
-    let is_wanted = |row: &usize| rows.values[*row].is_some() || (is_future && rows.has_known_columns && *row > last.row);
+    let is_wanted = |row: &usize| rows.values[*row].is_some() || (is_future && rows.has_known_columns() && *row > last.row);
     let kept = series.points.iter().filter(|point| point.has_row && is_wanted(&point.row)).count();
     let mut counts = vec![(SeriesFact::OutsideHours, (0..rows.times.len()).filter(is_wanted).count() - kept)];
     if series.has_lower_frequency() {
@@ -123,6 +128,12 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
         facts.insert((SeriesFact::Due, due.time.div_euclid(SECOND)), 1);
     }
 
+    for (band, evidence) in (0_i64..).zip(series.measure_seasons(settings, rows).unwrap_or_default().into_iter().flatten()) {
+        let weight = 1e6 * evidence.weight();
+        facts.insert((SeriesFact::SeasonWeight, band), weight.round() as i64);
+        facts.insert((SeriesFact::SeasonCorrelation, band), (weight * evidence.correlation).round() as i64);
+    }
+
     let cutoffs = match &settings.selection {
         ExampleSelection::History { cutoffs, .. } => cutoffs.clone(),
         ExampleSelection::Latest => vec![series.find_latest_cutoff(settings.horizon)],
@@ -135,8 +146,8 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
         let unchanged = pairs.iter().filter(|(origin, _)| first_change.is_none_or(|change| origin < change)).count();
         counts.extend([(SeriesFact::LeftOut, held_out - pairs.len()), (SeriesFact::Unchanged, unchanged)]);
     } else if is_future {
-        let pairs = series.select_pairs(settings, rows.has_known_columns)?;
-        counts.push((SeriesFact::Closed, if rows.has_known_columns { 0 } else { settings.horizon - pairs.len() }));
+        let pairs = series.select_pairs(settings, rows)?;
+        counts.push((SeriesFact::Closed, if rows.has_known_columns() { 0 } else { settings.horizon - pairs.len() }));
         facts.extend(pairs.last().map(|(_, point)| ((SeriesFact::ForecastEnd, 0), point.time.div_euclid(SECOND))));
     }
     facts.extend(counts.into_iter().map(|(fact, count)| ((fact, 0), count as i64)));
@@ -223,6 +234,17 @@ impl SeriesSurvey {
         let periods = span.sum as f64 / (7 * DAY_SECONDS) as f64 * open.count_per_week() as f64 + span.series as f64;
         let values = self.find(SeriesFact::Values)?.sum as f64;
         calendar.closes_unused_slots(&is_used, span.max / DAY_SECONDS as i64, values, periods).then_some(open)
+    }
+
+    /// Returns the weighted mean correlation of each seasonal band, in thousandths. The default counts like half a series.
+    pub fn pool_season_reliability(&self) -> [[u16; 2]; 2] {
+        let pool = |band: i64| {
+            let sum =
+                |fact: SeriesFact| self.list(fact).find(|total| total.key == band).map_or(0.0, |total| total.sum as f64 / 1e6);
+            let mean = (sum(SeriesFact::SeasonCorrelation) + 0.5 * DEFAULT_RELIABILITY) / (sum(SeriesFact::SeasonWeight) + 0.5);
+            (1e3 * mean.max(0.0)).round() as u16
+        };
+        [[pool(0), pool(1)], [pool(2), pool(3)]]
     }
 
     /// Returns the warnings of a survey that checked the series against these settings.

@@ -5,7 +5,8 @@ use sheaf_learn::registry;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_table_spec::SqlDialect;
 use sheaf_table_spec::forecast::{
-    AbsentPeriods, ExampleSelection, ExampleSettings, MAX_HORIZON, MAX_SEASON, OpeningHours, SeriesCalendar, SeriesFrequency,
+    AbsentPeriods, ExampleSelection, ExampleSettings, ForecastMethod, MAX_HORIZON, MAX_SEASON, OpeningHours, SeriesCalendar,
+    SeriesFrequency,
 };
 
 use super::columns_schema;
@@ -36,9 +37,6 @@ const FORECAST: MapGrammar = MapGrammar {
     ],
 };
 
-/// The validation rows that a single series needs to calibrate its intervals.
-const MIN_SINGLE_SERIES_ROWS: usize = 20;
-
 /// The objectives and families that reject negative targets.
 const POSITIVE_DISTRIBUTIONS: [&str; 5] = ["poisson", "tweedie", "gamma", "inverse_gaussian", "negative_binomial"];
 
@@ -68,6 +66,10 @@ pub fn read(
         ..SeriesCalendar::default()
     };
     let examples = ExampleSettings {
+        method: Some(ForecastMethod {
+            is_validation_automatic: add_validation_period(job, horizon),
+            ..ForecastMethod::default()
+        }),
         horizon,
         frequency: fields.get("frequency").and_then(|n| read_frequency(reader, n, &mut calendar)),
         calendar: Some(calendar),
@@ -89,12 +91,6 @@ pub fn read(
     let holidays = fields.get("holidays").and_then(|n| read_holidays(reader, n, job));
     let forecast = ForecastSpec { series, time, target, known, holidays, examples };
     forecast.assign_roles(&mut job.columns);
-    if job.evaluate.prediction_intervals.is_some() || learners.iter().any(TrainSpec::is_auto) {
-        add_validation_period(
-            job,
-            if forecast.series.is_empty() { MIN_SINGLE_SERIES_ROWS.next_multiple_of(horizon) } else { horizon },
-        );
-    }
     Some(Box::new(forecast))
 }
 
@@ -163,13 +159,14 @@ fn needs_positive_target(train: &TrainSpec) -> bool {
     settings.any(|value| value == "log" || POSITIVE_DISTRIBUTIONS.contains(&value))
 }
 
-/// Holds out this many periods, unless the split has a validation period or backtests.
-fn add_validation_period(job: &mut Job, periods: usize) {
-    if let SplitSpec::Time(split) = job.split.get_or_insert_with(|| SplitSpec::Time(TimeSplit::default()))
-        && split.folds.is_none()
-    {
-        split.validation.get_or_insert(PeriodStart::Periods(periods as u32));
+/// Holds out two horizons, which training adapts to the rows. Returns `false` if the split has a validation period or folds.
+fn add_validation_period(job: &mut Job, horizon: usize) -> bool {
+    let SplitSpec::Time(split) = job.split.get_or_insert_with(|| SplitSpec::Time(TimeSplit::default())) else { return false };
+    let is_missing = split.folds.is_none() && split.validation.is_none();
+    if is_missing {
+        split.validation = Some(PeriodStart::Periods(2 * horizon as u32));
     }
+    is_missing
 }
 
 /// Rejects the settings that a forecast does not support, and those that only a forecast supports.
