@@ -22,6 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 CARGO_TEST = ["cargo", "test", "--workspace", "--locked"]
+# The commit of the release from which the tests upgrade a cluster.
+PREVIOUS_RELEASE = "2607d003"
 DOCTESTS = "doctests"
 # Every process of a check inherits this variable, by which it is found even after the check was killed.
 PROCESS_MARKER = "RELEASE_CHECK_DIRECTORY"
@@ -153,6 +155,22 @@ def build_wheel(dist: Path, tools: Path, commit: str) -> None:
     staged.rename(dist)
 
 
+def build_previous_release(home: Path) -> Path:
+    """Returns a development build of the previous release, of which only the executable is kept."""
+    program = home / f"previous-{PREVIOUS_RELEASE}" / "sheaf"
+    if not program.exists():
+        source = program.with_name("source")
+        source.mkdir(parents=True, exist_ok=True)
+        run("git", "archive", f"--output={source}/source.tar", PREVIOUS_RELEASE)
+        run("tar", "-xf", source / "source.tar", "-C", source)
+        environment = {name: value for name, value in os.environ.items() if name != "RUSTC_WORKSPACE_WRAPPER"}
+        paths = [f"--manifest-path={source}/Cargo.toml", f"--target-dir={source}/target"]
+        run("cargo", "build", "--locked", "--bin=sheaf", *paths, env=environment)
+        (source / "target/debug/sheaf").rename(program)
+        shutil.rmtree(source)
+    return program
+
+
 def configure_runner(*command: str) -> str:
     """Returns the option with which Cargo passes each test executable to a command instead of running it."""
     return f"--config=target.'cfg(all())'.runner={json.dumps(command)}"
@@ -239,6 +257,8 @@ def check_commit(home: Path, filters: list[str], rerun_failed: bool) -> bool:
     require_unchanged_release(dist)
     (wheel,) = dist.glob("*.whl")
     os.environ.update(SHEAF_TEST_PROGRAM=str(dist / "sheaf"), SHEAF_TEST_WHEEL=str(wheel), SHEAF_REQUIRE_TOOLS="1")
+    if "SHEAF_TEST_OLD_PROGRAM" not in os.environ:
+        os.environ["SHEAF_TEST_OLD_PROGRAM"] = str(build_previous_release(home))
     results = ResultLog(dist.with_name("results.jsonl"), hashlib.sha256((dist / "sheaf").read_bytes()).hexdigest())
 
     binaries = build_tests()

@@ -38,6 +38,8 @@ def write_script(path, text):
 
 
 class ManagedClusterCase(unittest.TestCase):
+    program = PROGRAM
+
     def setUp(self):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(self.folder)}
@@ -64,15 +66,42 @@ class ManagedClusterCase(unittest.TestCase):
         return server
 
     def sheaf(self, line, **options):
-        return self.run_program(PROGRAM, *line.split(), **options)
+        return self.run_program(self.program, *line.split(), **options)
 
     def ask(self, line):
         return json.loads(self.sheaf(f"{line} -o json").stdout)
 
-    def up(self, file, flags="", timeout="8m", **options):
+    def write_cluster_file(self, file):
         (self.folder / "cluster.yaml").write_text(file if isinstance(file, str) else yaml.safe_dump(file))
         self.addCleanup(lambda: self.home.exists() and self.sheaf("cluster down default --yes", codes=(0, 3)))
+
+    def up(self, file, flags="", timeout="8m", **options):
+        self.write_cluster_file(file)
         return self.sheaf(f"cluster up cluster.yaml --timeout {timeout} {flags}", **options)
+
+    def interrupt_up(self, file, step, flags=""):
+        """Kills `up` when it reports a step."""
+        self.write_cluster_file(file)
+        options = {"cwd": self.folder, "env": self.environment, "stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
+        with subprocess.Popen([self.program, "cluster", "up", *flags.split()], text=True, **options) as process:
+            output = ""
+            while step not in output and (line := process.stderr.readline()):
+                output += line
+            process.kill()
+        self.assertIn(step, output)
+
+    def add_state(self, table=None):
+        """Adds a user with a token, and then the trigger `yearly`."""
+        self.sheaf("roles grant ada viewer --namespace *")
+        (self.folder / "token").touch(0o600)
+        (self.folder / "token").write_text(self.sheaf("tokens create --user ada").stdout)
+        self.write_job(table or str(self.data / "rows.csv"))
+        self.run_program(self.program, "triggers", "add", "yearly", "job.yaml", "--cron", "0 0 1 1 *")
+
+    def check_state(self, address=None):
+        """Asserts that this user still sees that trigger."""
+        flags = f"--api-token-file token --tls-ca {self.home}/pki/ca.pem" + (f" --addr {address}" if address else "")
+        self.assertIn("yearly", self.sheaf(f"triggers list {flags}").stdout)
 
     def down(self):
         self.sheaf("cluster down --yes")

@@ -36,12 +36,11 @@ class ClusterUp(ManagedClusterCase):
         file = yaml.safe_load(re.search(r"```yaml\n(.*?)```", guide, re.DOTALL)[1])
         file |= {"allow": ["shared/data"], "coordinators": {"port": find_free_port()}}
         file["workers"]["idle"] = "1s"
-        # The first run fails after it has saved the cluster.
         self.assertIn("no such directory", self.up(file | {"allow": ["missing"]}, codes=(2,)).stderr)
         link = re.search(r"web UI: (\S+)", self.up(file).stdout)[1]
         with urllib.request.urlopen(link) as page:
             self.assertIn(b"Sheaf", page.read())
-        self.assertEqual(self.ask("cluster status")["workers"], [])
+        self.wait_for_workers(0)
         self.check_job()
         self.assertIn("line", self.sheaf("models list").stdout)
         wait_for(lambda: not list(self.home.glob("state/workers/*/*.pid")))

@@ -137,13 +137,13 @@ class Deletion(ManagedClusterCase):
     def start_cluster(self, **workers):
         file = {"provider": "local", "store": str(self.folder / ".sheaf"), "allow": [str(self.folder / "shared")]}
         file |= {"coordinators": {"port": find_free_port()}, "workers": {"max": 1, "threads": 1} | workers}
-        self.up(file)
+        self.up(file, "--no-trial")
         self.write_copy_job("shared/out/day=1")
         return file
 
     def test_down_needs_the_clusters_own_file_and_cancels_its_jobs(self):
         # No worker can start, so the job waits.
-        file = self.start_cluster(arguments=["--no-such-flag"])
+        file = self.start_cluster(setup=["false"])
         job = self.sheaf("submit job.yaml").stdout.strip()
         wait_for(lambda: self.find(".sheaf", "running.json"))
         for change in [{"store": "other"}, {"workers": {"max": 2}}]:

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -23,6 +24,7 @@ mod tests {
     fn a_environment() {
         assert_eq!(read_to_string(var("SHEAF_TEST_PROGRAM").unwrap()).unwrap(), "program");
         assert!(Path::new(&var("SHEAF_TEST_WHEEL").unwrap()).exists() && var("SHEAF_CASE").is_err());
+        assert!(Command::new(var("SHEAF_TEST_OLD_PROGRAM").unwrap()).status().unwrap().success());
         assert_eq!(["SHEAF_REQUIRE_TOOLS", "SEED"].map(|name| var(name).unwrap()), ["1", "7"]);
     }
     #[test]
@@ -35,8 +37,9 @@ mod tests {
 FILES = {
     ".gitignore": "target",
     ".cargo/config.toml": 'env.SEED = "7"',
-    "Cargo.toml": '[package]\nname = "tiny"\nedition = "2021"\n[workspace]',
+    "Cargo.toml": '[package]\nname = "tiny"\nedition = "2021"\n[[bin]]\nname = "sheaf"\ntest = false\n[workspace]',
     "Cargo.lock": 'version = 4\n[[package]]\nname = "tiny"\nversion = "0.0.0"',
+    "src/bin/sheaf.rs": "fn main() {}",
     "src/lib.rs": LIBRARY,
     "bin/maturin": "#!/bin/sh\necho maturin 1.2.3",
     "deploy/requirements.txt": "maturin==1.2.3",
@@ -67,6 +70,7 @@ class ReleaseCheck(unittest.TestCase):
         self.env |= {"PATH": f"{self.root}/bin:{os.environ['PATH']}", "CARGO_TARGET_DIR": "target"}
         self.env |= {"SHEAF_CASE": "one", "GIT_CONFIG_GLOBAL": os.devnull}
         commit = "git init -q && git add . && git -c user.name=a -c user.email=a@example.com commit -qm a"
+        commit += " && git tag " + re.search(r'PREVIOUS_RELEASE = "(.+)"', FILES["deploy/check_release.py"])[1]
         subprocess.run(commit, shell=True, cwd=self.root, env=self.env, check=True)
 
     def start(self, *arguments):

@@ -637,6 +637,11 @@ fn provider_local_from_up_to_down() {
 }
 
 #[test]
+fn cluster_rollback_and_restore() {
+    passes("test_cluster_changes");
+}
+
+#[test]
 fn databases_are_extracted_exactly_and_once() {
     passes_with_conda("databases", "test_databases");
 }

@@ -1,6 +1,7 @@
 //! The Python test modules that run only in the full tier.
 
 use sheaf_tests::python::{browser_python, cloud_python, older_connect_pythons, spark_python};
+use sheaf_tests::tools::report_skip;
 
 use super::{passes, passes_with, passes_with_conda};
 
@@ -334,6 +335,21 @@ fn keras_training() {
 #[ignore = "full tier"]
 fn web_ui_works_in_a_browser() {
     passes_with(browser_python(), "test_ui_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn cluster_changes_and_interruptions() {
+    passes("test_cluster_changes_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn cluster_upgrade_from_the_previous_release() {
+    match std::env::var_os("SHEAF_TEST_OLD_PROGRAM") {
+        Some(_) => passes_with_conda("kubernetes", "test_cluster_upgrade_full"),
+        None => report_skip("set SHEAF_TEST_OLD_PROGRAM to the previous release's executable, as deploy/check_release.py does"),
+    }
 }
 
 #[test]

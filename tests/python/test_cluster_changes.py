@@ -1,0 +1,63 @@
+"""Rejected and failed changes of a cluster from `sheaf cluster up`, and the loss of its only coordinator."""
+
+import re
+import shutil
+
+from local_cluster_case import LocalClusterCase
+from managed_cluster import wait_for
+
+
+class ClusterChanges(LocalClusterCase):
+    def test_a_bad_change_leaves_the_old_cluster_running(self):
+        self.up(self.file, "--no-trial")
+        self.add_state()
+        coordinator = self.find_processes("coordinator")
+        self.workers["max"] = 2
+        self.assertIn("workers.max: 1 -> 2", self.up(self.file, "--dry-run").stdout)
+        for change, message in [
+            ({"coordinators": self.coordinators | {"arguments": ["--keep-job=1d"]}}, "'--keep-job'"),
+            ({"coordinators": self.coordinators | {"arguments": ["--state=other"]}}, "multiple times"),
+            ({"coordinators": self.coordinators | {"extra_hosts": ["a:1"]}}, "without ports"),
+            ({"workers": self.workers | {"arguments": ["--allow-pyton"]}}, "'--allow-python'"),
+            ({"workers": self.workers | {"environment": {"A B": "c"}}}, "not a variable name"),
+            ({"allow": ["missing"]}, "no such directory"),
+            ({"ui": {"url": "http://127.0.0.1"}}, "set `ui.url`"),
+        ]:
+            self.assertIn(message, self.up(self.file | change, codes=(2,)).stderr)
+        self.assertEqual(self.find_processes("coordinator"), coordinator)
+
+        # These mistakes show only when a coordinator or a worker starts.
+        for change, code, message in [
+            ({"coordinators": self.coordinators | {"environment": {"SHEAF_STORES": "["}}}, 2, "SHEAF_STORES"),
+            ({"workers": self.workers | {"setup": ["echo mirror $((6 * 7)) is down; false"]}}, 1, "mirror 42 is down"),
+        ]:
+            errors = self.up(self.file | change, codes=(code,)).stderr
+            self.assertIn(message, errors)
+            self.assertIn("was rolled back", errors)
+            self.assertEqual(self.read_maximum(), 1)
+        self.check_state()
+        self.down()
+
+    def test_a_lost_state_is_restored_and_never_replaced_by_an_empty_one(self):
+        self.coordinators["arguments"] = ["--backup-every=1s"]
+        cluster = re.search(r"ID is (\S+)", self.up(self.file).stderr)[1]
+        backups = self.folder / ".sheaf/backups" / cluster
+        self.add_state()
+        wait_for(lambda: b"yearly" in max(backups.glob("*.backup")).read_bytes())
+        self.kill_coordinator()
+        shutil.rmtree(self.home / "state")
+        self.assertIn("sheaf cluster up --restore", self.up(self.file, codes=(2,)).stderr)
+
+        damaged = backups / "99999999.backup"
+        damaged.write_bytes(max(backups.glob("*.backup")).read_bytes()[:-1])
+        self.assertIn(damaged.name, self.up(self.file, "--restore", codes=(2,)).stderr)
+        damaged.unlink()
+        self.up(self.file, "--restore")
+        self.check_state()
+
+        self.sheaf("roles grant grace viewer --namespace *")
+        self.assertIn("nothing is restored", self.up(self.file, "--restore").stderr)
+        self.kill_coordinator()
+        self.up(self.file)
+        self.assertIn("grace", self.sheaf("roles list").stdout)
+        self.down()
