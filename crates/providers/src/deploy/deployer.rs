@@ -37,19 +37,13 @@ pub(super) trait ClusterDeployer: Sync {
     async fn check_access(&self, plan: &ClusterPlan) -> Result<(), ProviderError>;
 
     /// Returns the value for [`ClusterPlan::program`], such as a checksum or an image.
-    async fn identify_program(&self, _plan: &ClusterPlan) -> Result<String, ProviderError> {
-        Ok(String::new())
-    }
+    async fn identify_program(&self, plan: &ClusterPlan) -> Result<String, ProviderError>;
 
     /// Returns that value for a cluster that Sheaf 0.4 created, if a rollback can return to its program.
-    async fn adopt_program(&self, _plan: &ClusterPlan) -> Result<Option<String>, ProviderError> {
-        Ok(None)
-    }
+    async fn adopt_program(&self, plan: &ClusterPlan) -> Result<Option<String>, ProviderError>;
 
     /// Returns the status of each of the `coordinators.count` coordinators.
-    async fn inspect(&self, plan: &ClusterPlan) -> Result<Vec<CoordinatorStatus>, ProviderError> {
-        Ok(vec![CoordinatorStatus::default(); plan.file.coordinators.count])
-    }
+    async fn inspect(&self, plan: &ClusterPlan) -> Result<Vec<CoordinatorStatus>, ProviderError>;
 
     /// Creates or updates the shared resources, and stores the program unless it is there. It restarts no coordinator.
     ///
@@ -58,14 +52,10 @@ pub(super) trait ClusterDeployer: Sync {
 
     /// Makes a coordinator run with the plan's revision, and keeps its state. A process of another revision has ended when
     /// this returns, but the new one need not answer yet.
-    async fn start_coordinator(&self, _plan: &ClusterPlan, _index: usize) -> Result<(), ProviderError> {
-        Ok(())
-    }
+    async fn start_coordinator(&self, plan: &ClusterPlan, index: usize) -> Result<(), ProviderError>;
 
     /// Returns the reason, with the last lines of its log, if a started coordinator has failed and waiting will not help.
-    async fn find_failure(&self, _plan: &ClusterPlan, _index: usize) -> Result<Option<String>, ProviderError> {
-        Ok(None)
-    }
+    async fn find_failure(&self, plan: &ClusterPlan, index: usize) -> Result<Option<String>, ProviderError>;
 
     /// Returns why a started coordinator does not run yet, if waiting may still help.
     async fn explain_delay(&self, _plan: &ClusterPlan, _index: usize) -> Result<Option<String>, ProviderError> {
@@ -73,9 +63,7 @@ pub(super) trait ClusterDeployer: Sync {
     }
 
     /// Removes what only other revisions needed, once all coordinators work.
-    async fn clean_up(&self, _plan: &ClusterPlan) -> Result<(), ProviderError> {
-        Ok(())
-    }
+    async fn clean_up(&self, plan: &ClusterPlan) -> Result<(), ProviderError>;
 
     /// Removes the coordinators first, so that they replace no worker, and then everything else.
     async fn destroy(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError>;

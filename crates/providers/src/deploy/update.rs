@@ -98,9 +98,15 @@ impl ManagedCluster {
             format!("repeat this command to continue, or remove the cluster with `sheaf cluster down {}`", plan.home.name);
         if let Some(previous) = fallback {
             progress(&format!("rolling back: {}", error.to_string().lines().next().unwrap_or_default()));
-            note = match rollout.apply(&previous, RolloutScope::Revision(&revision)).await {
+            // The coordinators that Sheaf 0.4 started have no revision, and would all look outdated.
+            let is_adopted = previous.managed_arguments.is_empty();
+            let members = if is_adopted { RolloutScope::Revision(&revision) } else { RolloutScope::Outdated };
+            note = match rollout.apply(&previous, members).await {
                 Ok(_) => {
                     save(&previous, applied)?;
+                    if let Err(failure) = self.deployer.clean_up(&previous).await {
+                        progress(&format!("warning: resources of the failed change remain until the next `up`: {failure}"));
+                    }
                     "the change was rolled back, and the cluster runs with its previous settings".to_owned()
                 }
                 Err(failure) => format!("the rollback failed too; correct the cause and repeat this command: {failure}"),
