@@ -87,10 +87,15 @@ fn authority_arn(plan: &ClusterPlan, account: &str) -> String {
     format!("arn:aws:ssm:{}:{account}:parameter{}", plan.file.aws.region, authority_parameter(plan))
 }
 
-/// Returns the statement that keeps the key of the certificate authority from workers. A common addition to their role,
-/// `AmazonSSMManagedInstanceCore`, would let jobs read every parameter.
-pub(super) fn deny_authority(plan: &ClusterPlan, account: &str) -> Value {
-    json!({"Effect": "Deny", "Action": "ssm:GetParameter*", "Resource": authority_arn(plan, account)})
+/// Returns the statements that keep jobs from taking over the cluster.
+pub(super) fn list_worker_denials(plan: &ClusterPlan, account: &str) -> [Value; 2] {
+    let backups = format!("{}/backups", plan.store.trim_end_matches('/'));
+    [
+        // A common addition to the role, `AmazonSSMManagedInstanceCore`, allows reading every parameter.
+        json!({"Effect": "Deny", "Action": "ssm:GetParameter*", "Resource": authority_arn(plan, account)}),
+        // A backup decides who is an administrator after a restore.
+        json!({"Effect": "Deny", "Action": "s3:*", "Resource": list_object_arns(&[backups])}),
+    ]
 }
 
 /// Returns the rights to launch, stop and terminate instances with this cluster's tag, and to read the certificate authority.

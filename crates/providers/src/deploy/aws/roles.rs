@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::additions::ResourceAddition;
-use super::policies::{deny_authority, format_policy, list_coordinator_statements, list_data_statements};
+use super::policies::{format_policy, list_coordinator_statements, list_data_statements, list_worker_denials};
 use crate::aws::api::{AwsClient, AwsRequest, ItemSet};
 use crate::deploy::deployer::ProgressCallback;
 use crate::deploy::plan::ClusterPlan;
@@ -135,7 +135,7 @@ pub(super) async fn apply_roles(
     } else {
         let name = MachineRole::Worker.own_name(plan);
         let mut statements = statements.clone();
-        statements.push(deny_authority(plan, &account));
+        statements.extend(list_worker_denials(plan, &account));
         apply_role(client, plan, &name, statements, obsolete).await?;
         format!("arn:aws:iam::{account}:role/{name}")
     };
