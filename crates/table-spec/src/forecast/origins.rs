@@ -100,7 +100,7 @@ impl AlignedSeries<'_> {
     }
 
     /// Forecasts from the last observation before each cutoff, and again whenever the horizon is used up.
-    pub(super) fn backtest_pairs(&self, cutoffs: &[i64], horizon: usize) -> Vec<ForecastPair> {
+    fn backtest_pairs(&self, cutoffs: &[i64], horizon: usize) -> Vec<ForecastPair> {
         let cutoffs_passed = |point: usize| cutoffs.partition_point(|cutoff| *cutoff <= self.points[point].time);
         let mut pairs = Vec::new();
         let mut origin: usize = 0;

@@ -134,17 +134,19 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
         facts.insert((SeriesFact::SeasonCorrelation, band), (weight * evidence.correlation).round() as i64);
     }
 
-    let cutoffs = match &settings.selection {
-        ExampleSelection::History { cutoffs, .. } => cutoffs.clone(),
-        ExampleSelection::Latest => vec![series.find_latest_cutoff(settings.horizon)],
-        ExampleSelection::Future => Vec::new(),
+    let backtest_start = match &settings.selection {
+        ExampleSelection::History { cutoffs, .. } => cutoffs.first().copied(),
+        ExampleSelection::Latest => Some(series.find_latest_cutoff(settings.horizon)),
+        ExampleSelection::Future => None,
     };
-    if let Some(start) = cutoffs.first() {
-        let pairs = series.backtest_pairs(&cutoffs, settings.horizon);
-        let held_out = series.observed.iter().filter(|point| series.points[**point].time >= *start).count();
+    if let Some(start) = backtest_start {
+        // A row can have several origins, of which this keeps the latest.
+        let pairs = series.select_pairs(settings, rows)?.into_iter().filter(|(_, point)| point.time >= start);
+        let origins: BTreeMap<usize, usize> = pairs.map(|(origin, point)| (point.position, origin)).collect();
+        let held_out = series.observed.iter().filter(|point| series.points[**point].time >= start).count();
         let first_change = series.observed.iter().find(|point| series.points[**point].value != series.points[0].value);
-        let unchanged = pairs.iter().filter(|(origin, _)| first_change.is_none_or(|change| origin < change)).count();
-        counts.extend([(SeriesFact::LeftOut, held_out - pairs.len()), (SeriesFact::Unchanged, unchanged)]);
+        let unchanged = origins.values().filter(|origin| first_change.is_none_or(|change| *origin < change)).count();
+        counts.extend([(SeriesFact::LeftOut, held_out - origins.len()), (SeriesFact::Unchanged, unchanged)]);
     } else if is_future {
         let pairs = series.select_pairs(settings, rows)?;
         counts.push((SeriesFact::Closed, if rows.has_known_columns() { 0 } else { settings.horizon - pairs.len() }));
