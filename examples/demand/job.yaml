@@ -27,7 +27,7 @@ tables:
       FROM sales WHERE day BETWEEN DATE '2025-12-04' AND DATE '2025-12-17'
 prepare: SELECT * FROM past UNION ALL BY NAME SELECT * FROM planned
 columns: {target: units, time: day, group: [shop_id, product_id]}
-forecast: {horizon: 14, known: promotion}
+forecast: {horizon: 12, known: promotion, absent: closed}   # Sundays are not periods
 checks:
   - {unique: [shop_id, product_id, day]}
   - {range: {columns: units, min: 0}}
