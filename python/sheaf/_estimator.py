@@ -228,6 +228,7 @@ class Estimator(VersionedPickle, Parameterized):
             _write_blocks(blocks, folder)
             job = Job({"name": self.algorithm}, tables={"rows": folder}, **sections)
             job._caller = f"{type(self).__name__}(...)"
+            job._path_names[str(folder)] = "X"
             run = job.run(quiet=True)
             if run._result is None:
                 # Ctrl-C has detached from the job, but the caller of `fit` has no way to reattach.
@@ -235,7 +236,7 @@ class Estimator(VersionedPickle, Parameterized):
                 raise KeyboardInterrupt
             return run
         except InvalidJob as error:
-            raise InvalidFit(str(error).replace(str(folder), "X")) from None
+            raise InvalidFit(str(error)) from None
         finally:
             shutil.rmtree(folder, ignore_errors=True)
 

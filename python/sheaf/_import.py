@@ -135,10 +135,13 @@ def _check_in_scratch_store(
     from ._import_probes import read_columns, verify_import
 
     location = ["--store", str(scratch)]
+    source_map = {"names": {str(source.file): "the model"}}
     try:
-        report = call_json([*command, "--name=probe", "--probe-values", *location], use_server=True)
+        report = call_json(
+            [*command, "--name=probe", "--probe-values", *location], source_map=source_map, use_server=True
+        )
     except InvalidJob as error:
-        raise source.explain_failure(str(error).removeprefix(f"{source.file}: ")) from None
+        raise source.explain_failure(str(error)) from None
 
     def score(rows: pa.Table) -> pa.Table:
         # The program would warn about the unseen categories in the probe rows.

@@ -19,7 +19,6 @@ from typing import Any
 import pyarrow as pa
 
 from ._cluster import Cluster, inspect_data, select_cluster, session, store
-from ._errors import locate_in_python
 from ._frames import category_columns, is_frame, is_location, is_text, name_table_file, read_stream, to_table
 from ._model import Model
 from ._program import CheckFailedError, SheafError, call, call_json
@@ -107,7 +106,7 @@ class Job(VersionedPickle):
         self._tables = dict(self._sections.pop("tables", None) or {}) | dict(tables or {})
         self._frames: dict[str, Path] = {}
         self._categories: dict[str, set[str]] = {}
-        self._job_files: dict[str, str] = {}
+        self._path_names: dict[str, str] = {}
         self._code_folders: list[Path] = []
 
     def __repr__(self) -> str:
@@ -229,7 +228,7 @@ class Job(VersionedPickle):
         """
         arguments, folders = self._arguments(changes, select_cluster(on), tables=True)
         registry, command = select_registry(on), ["plan", *arguments, *_roots(folders)]
-        details = registry.call_json(command, rewrite=self._rewrite, use_server=True)
+        details = registry.call_json(command, source_map=self._build_source_map(), use_server=True)
         return Plan(details, registry.call(command, quiet=True, use_server=True).decode())
 
     def run(
@@ -272,7 +271,7 @@ class Job(VersionedPickle):
                 [*submit, "--watch"],
                 env=env,
                 progress=bar,
-                rewrite=self._rewrite,
+                source_map=self._build_source_map(),
                 use_server=True,
             )
         except KeyboardInterrupt:
@@ -291,7 +290,9 @@ class Job(VersionedPickle):
     def _head(self, stage: str, limit: int, changes: Mapping[str, Any] | None, cluster: Cluster) -> pa.Table:
         arguments, folders = self._arguments(changes, cluster, tables=False)
         options = ["--after", stage, "-n", str(limit), "-o", "arrow", *_roots(folders)]
-        return inspect_data(cluster, ["head", *arguments, *options], read=read_stream, rewrite=self._rewrite)
+        return inspect_data(
+            cluster, ["head", *arguments, *options], read=read_stream, source_map=self._build_source_map()
+        )
 
     def _arguments(
         self, changes: Mapping[str, Any] | None, cluster: Cluster, *, tables: bool
@@ -323,16 +324,13 @@ class Job(VersionedPickle):
         text = write(document)
         file = session().scratch() / f"job-{hashlib.sha256(text.encode()).hexdigest()[:12]}.yaml"
         file.write_text(text, encoding="utf-8")
-        self._job_files[str(file)] = text
+        self._path_names[str(file)] = "the job"
         return file, list_code_folders(document)
 
-    def _rewrite(self, message: str) -> str:
-        """Replaces the temporary files in a message by the arguments that they were made from."""
-        for file, text in self._job_files.items():
-            message = locate_in_python(message, file, text, self._caller)
-        for name, frame in self._frames.items():
-            message = message.replace(str(frame), f"<frame {name}>")
-        return message
+    def _build_source_map(self) -> dict[str, Any]:
+        """Returns the arguments that messages name in place of temporary files."""
+        names = {str(frame): f"<frame {name}>" for name, frame in self._frames.items()}
+        return {"names": names | self._path_names, "caller": None if self._file else self._caller}
 
     def _document(
         self, entries: Mapping[str, Any], changes: Mapping[str, Any] | None = None, on: Cluster | None = None
@@ -370,7 +368,9 @@ class Job(VersionedPickle):
             *_set_options(changes),
             *_roots(_folders(entries) + code_folders),
         ]
-        prepared = json.loads(inspect_data(cluster, command, quiet=True, rewrite=self._rewrite))["columns"]
+        prepared = json.loads(inspect_data(cluster, command, quiet=True, source_map=self._build_source_map()))[
+            "columns"
+        ]
         features = {one["name"]: one["type"] for one in prepared if one["role"] == "feature"}
         kinds = {name: kind for name, kind in features.items() if name in categories}
         for name in (name for name, kind in kinds.items() if kind.startswith("float")):
@@ -387,7 +387,7 @@ class Job(VersionedPickle):
         if not categories:
             return
         registry, command = select_registry(cluster), ["plan", *arguments, *_roots(folders)]
-        for column in registry.call_json(command, quiet=True, rewrite=self._rewrite)["columns"]:
+        for column in registry.call_json(command, quiet=True, source_map=self._build_source_map())["columns"]:
             is_number = column["role"] == "feature" and column["used"] and not column.get("encoded", True)
             if is_number and column["name"] in categories:
                 message = f"column `{column['name']}` is a category in the frame, but a number in the job file"

@@ -25,6 +25,8 @@ class SheafError(RuntimeError):
     exit_code = 1
     code: str | None = None
     """The stable name of the cause, such as `"unknown_column"`, if it has one."""
+    _condition = ""
+    """Spark's name for the cause, if it has one and no code."""
     reason = ""
     """The message of a command's error, without positions in the job file or the SQL."""
 
@@ -118,16 +120,16 @@ def call(
     read: Callable[[bytes], Any] | None = None,
     progress: Progress | None = None,
     quiet: bool = False,
-    rewrite: Callable[[str], str] = str,
+    source_map: Mapping[str, Any] | None = None,
     use_server: bool = False,
-    warn: Callable[[str], None] | None = None,
+    warn: Callable[[str, str], None] | None = None,
 ) -> Any:
     """Runs a command of the `sheaf` executable, and returns its standard output as bytes or as parsed by `read`.
 
     `make_input` returns the pieces of standard input. Progress events on standard error go to `progress`. If the
     command fails, the other lines of standard error become the message of the exception. If it succeeds, they are
-    printed to `sys.stderr` unless `quiet` is set. In both cases `rewrite` is applied first. `warn` receives the
-    warnings of a command that succeeds.
+    printed to `sys.stderr` unless `quiet` is set. `warn` receives the message and the topic of each warning of a
+    command that succeeds. `source_map` has the terms in which the executable describes a generated job.
 
     `use_server` runs the command in a process that stays alive. This suits a command that needs no cleanup after
     Ctrl-C, starts no workers, and writes no file for the user, because that process has the umask of its start.
@@ -135,10 +137,10 @@ def call(
     messages: list[str] = []
     diagnostics: dict[str, list[Any]] = {"error": [], "warning": []}
     listen = functools.partial(_handle_line, messages, diagnostics, progress)
-    command = Command(program(), args, env or {}, make_input, listen)
+    options = [f"--source-map={json.dumps(source_map)}"] if source_map else []
+    command = Command(program(), [*options, *args], env or {}, make_input, listen)
     check_interruption()
     code, output = run_in_server(command) if use_server else run_in_new_process(command)
-    messages = rewrite("\n".join(messages)).splitlines()
     text = "\n".join(messages).strip()
     if code != 0:
         check_interruption()
@@ -146,7 +148,8 @@ def call(
         error = error_type(text.removeprefix("error: ") or f"sheaf {args[0]} exited with code {code}")
         for event in diagnostics["error"]:
             error.code = event["code"]
-            error.reason = rewrite(event["reason"])
+            error.reason = event["reason"]
+            error._condition = event["condition"] or ""
         if isinstance(error, CheckFailedError):
             error.result = _parse_json_object(output)
         raise error
@@ -156,7 +159,7 @@ def call(
             print(line, file=sys.stderr)
     if warn:
         for warning in diagnostics["warning"]:
-            warn(warning)
+            warn(warning["message"], warning["topic"])
     return result
 
 

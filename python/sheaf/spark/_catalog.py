@@ -73,7 +73,7 @@ def find_table(context: Context, name: str, options: Options | None = None) -> F
 
 
 def _report_missing(name: str) -> AnalysisError:
-    return AnalysisError(f"[TABLE_OR_VIEW_NOT_FOUND] The table or view `{name}` cannot be found.")
+    return AnalysisError(f"The table or view `{name}` cannot be found.", "TABLE_OR_VIEW_NOT_FOUND")
 
 
 def create_view(
@@ -82,7 +82,7 @@ def create_view(
     """Registers a temporary view. `text` is its query, if SQL has defined it."""
     key = ("global_temp." if is_global else "") + normalize(name)
     if key in context.views and not may_replace:
-        raise AnalysisError(f"[TEMP_TABLE_OR_VIEW_ALREADY_EXISTS] The temporary view `{name}` already exists.")
+        raise AnalysisError(f"The temporary view `{name}` already exists.", "TEMP_TABLE_OR_VIEW_ALREADY_EXISTS")
     context.views.define(key, frame, text)
 
 

@@ -144,7 +144,7 @@ def configure(conf: dict[str, str], operation: proto.ConfigRequest.Operation) ->
             reset_options(conf, *operation.unset.keys)
         case "get":
             if missing := [key for key in operation.get.keys if key not in conf]:
-                raise SparkError(f"[SQL_CONF_NOT_FOUND] The setting {missing[0]} has no value.")
+                raise SparkError(f"The setting {missing[0]} has no value.", "SQL_CONF_NOT_FOUND")
             return {key: conf[key] for key in operation.get.keys}
         case "get_option":
             return {key: conf.get(key) for key in operation.get_option.keys}

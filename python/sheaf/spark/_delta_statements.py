@@ -65,8 +65,9 @@ class _ClauseTranslator(Translator):
         if attribute.HasField("plan_id") and attribute.plan_id in self._request.plans:
             if (found := self.find(parts, attribute.plan_id)) and found.sql.partition(".")[0] in self._source_ids:
                 raise AnalysisError(
-                    f"[AMBIGUOUS_COLUMN_REFERENCE] {quote(found.name)} is a column of both the table and the source of "
-                    "the merge. Give both an alias, and write col('alias.name')."
+                    f"{quote(found.name)} is a column of both the table and the source of "
+                    "the merge. Give both an alias, and write col('alias.name').",
+                    "AMBIGUOUS_COLUMN_REFERENCE",
                 )
             is_qualified = len(parts) > 1 and parts[0].lower() == self._request.alias.lower()
             parts = [self._request.alias, *parts[is_qualified:]]

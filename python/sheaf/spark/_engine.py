@@ -29,10 +29,11 @@ from ._cache import Cache, match_locations
 from ._config import AUTO_MERGE, DEFAULTS, OVERWRITE_MODE
 from ._errors import UnsupportedError
 from ._frame import Column, Frame, SortKey
-from ._messages import Reporter, convert_error
+from ._messages import DATA_TOPICS, Reporter, convert_error
 from ._options import locate
 from ._previews import find_prefix, push_limit
 from ._settings import DEFAULT_SETTINGS, get_settings
+from ._source_map import build_source_map
 from ._steps import Query, Step, find_ids, new_id, new_name, render
 from ._stored_files import StoredFiles
 from ._text import quote
@@ -66,6 +67,10 @@ class Engine:
         self.cache = Cache()
         self.stored_files = StoredFiles(cluster, conf, self.folder)
         self.reporter = Reporter()
+        self.column_names: dict[str, str] = {}
+        """The latest name of each column ID."""
+        self.aliases: dict[str, str] = {}
+        """What the user wrote for each generated name of a UDF, or of a path in SQL."""
         self.conf = conf
         self._database = "default"
         self._thread = threading.local()
@@ -259,12 +264,10 @@ class Engine:
             query = self._prepare(f"SELECT t.* FROM ({statement}) t LATERAL VIEW explode(array(0)) v AS __once", frames)
         if "mode" not in sections.get("write", {}):
             query = self.require_table(query)
-        with self._locate_errors(query), self._open_job(query, prepare=query.sql, **sections) as (arguments, env):
-            result = call_json(["submit", *arguments, "--watch"], env=env, quiet=True, use_server=True)
-        for warning in result.get("warnings") or ():
-            # A learner's warnings advise settings of a job file, which `pyspark.ml` does not have.
-            if "train" not in sections or warning.startswith("tables."):
-                self.reporter.warn(warning)
+        # A learner's warnings advise settings of a job file, which `pyspark.ml` does not have.
+        warn = functools.partial(self.reporter.warn, wanted=("table",) if "train" in sections else DATA_TOPICS)
+        with self._locate_errors(query), self._open_job(query, prepare=query.sql, **sections) as (arguments, keywords):
+            result = call_json(["submit", *arguments, "--watch"], warn=warn, **keywords)
         return Run(result["job"], self.cluster, result)
 
     def execute(
@@ -291,9 +294,9 @@ class Engine:
             tables |= {**view.tables, name: {"sql": view.sql}}
         query = replace(query, sql=f"{get_settings().to_hint()}{statement} {query.sql}", tables=tables)
         catalog = self._describe_catalog() | _escape(settings)
-        with self._locate_errors(query), self._slots, self._open_job(query, catalog=catalog) as (arguments, env):
+        with self._locate_errors(query), self._slots, self._open_job(query, catalog=catalog) as (arguments, keywords):
             command = ["sql", query.sql, "--dialect=spark", "--output=arrow", "--job", *arguments]
-            output = call(command, env=env, quiet=True, warn=self.reporter.warn, use_server=True)
+            output = call(command, warn=self.reporter.warn, **keywords)
         return read_stream(bytes(output))
 
     def list_tables(self) -> dict[str, dict[str, Any]]:
@@ -389,15 +392,14 @@ class Engine:
                 self.store(pending)
 
     def _run_query(self, query: Query, *options: str, is_own_sql: bool = False) -> bytes:
-        warn = functools.partial(self.reporter.warn, is_own_sql=is_own_sql)
-        with self._locate_errors(query), self._slots, self._open_job(query) as (arguments, env):
+        warn = functools.partial(self.reporter.warn, wanted=(*DATA_TOPICS, "statement") if is_own_sql else DATA_TOPICS)
+        with self._locate_errors(query), self._slots, self._open_job(query) as (arguments, keywords):
             command = ["sql", query.sql, "--dialect=spark", "--output=arrow", *options, "--job", *arguments]
-            return bytes(call(command, env=env, quiet=True, warn=warn, use_server=True))
+            return bytes(call(command, warn=warn, **keywords))
 
     @contextlib.contextmanager
-    def _open_job(self, query: Query, **sections: Any) -> Iterator[tuple[list[str], Mapping[str, str]]]:
-        """Writes a job file, and yields the arguments and the environment of a command that reads it."""
-        self.reporter.names |= {name: str(table.get("path", "(input)")) for name, table in query.tables.items()}
+    def _open_job(self, query: Query, **sections: Any) -> Iterator[tuple[list[str], dict[str, Any]]]:
+        """Writes a job file, and yields the arguments of a command that reads it, and the keywords of `call`."""
         tables = {
             name: {key: value if key in ("sql", "query") else _escape(value) for key, value in table.items()}
             for name, table in query.tables.items()
@@ -409,7 +411,9 @@ class Engine:
             json.dump(job | self._declare_code(query) | sections, file, ensure_ascii=False, indent=0)
             file.flush()
             options = label_command(self.conf["spark.app.name"]) + ([] if self.cluster.is_local else uploads)
-            yield [file.name, *options], self.cluster.env(_folders(query.tables))
+            source_map = build_source_map(query, self.column_names, self.aliases, self.folder)
+            env = self.cluster.env(_folders(query.tables))
+            yield [file.name, *options], {"env": env, "source_map": source_map, "quiet": True, "use_server": True}
 
     def _declare_code(self, query: Query) -> dict[str, Any]:
         text = " ".join([query.sql, *(table.get("sql", "") for table in query.tables.values())])

@@ -8,6 +8,11 @@ class SparkError(Exception):
 
     java_class = "org.apache.spark.SparkException"
 
+    def __init__(self, message: str, condition: str = "") -> None:
+        super().__init__(f"[{condition}] {message}" if condition else message)
+        self.message = message
+        self.condition = condition
+
 
 class AnalysisError(SparkError):
     """A plan is invalid."""
@@ -19,7 +24,7 @@ class PathExistsError(AnalysisError):
     """An output exists, and may not be changed."""
 
     def __init__(self, path: object) -> None:
-        super().__init__(f"[PATH_ALREADY_EXISTS] Path {path} already exists. Overwrite it, or choose another path.")
+        super().__init__(f"Path {path} already exists. Overwrite it, or choose another path.", "PATH_ALREADY_EXISTS")
 
 
 class ParseError(SparkError):

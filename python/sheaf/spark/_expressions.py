@@ -82,7 +82,7 @@ class Translator(Scope):
         try:
             columns = self._translate(expression)
         except AnalysisError as error:
-            raise AnalysisError(f"{error}{self._call_site}") from error
+            raise AnalysisError(error.message + self._call_site, error.condition) from error
         origins = self.frame.step.origins
         origins |= {c.sql: quote(c.name) + self._call_site for c in columns if c.sql not in self.frame.step.ids}
         return columns
@@ -160,7 +160,7 @@ class Translator(Scope):
         if not star.HasField("plan_id"):
             return self.expand(split_name(star.unparsed_target)[:-1])
         if star.plan_id not in self.frame.plans:
-            raise AnalysisError("[CANNOT_RESOLVE_DATAFRAME_COLUMN] The `*` belongs to another DataFrame.")
+            raise AnalysisError("The `*` belongs to another DataFrame.", "CANNOT_RESOLVE_DATAFRAME_COLUMN")
         return [self.resolve([column.name], star.plan_id) for column in self.context.frames[star.plan_id].columns]
 
     def _arguments(self, expressions: Iterable[Expression]) -> list[Column]:
@@ -275,7 +275,7 @@ class Translator(Scope):
             name = node.names[0]
             text = str(node)
         if not name and not function.HasField("common_inline_user_defined_function"):
-            raise AnalysisError("[UNSUPPORTED_EXPR_FOR_WINDOW] Call over() directly on the function.")
+            raise AnalysisError("Call over() directly on the function.", "UNSUPPORTED_EXPR_FOR_WINDOW")
 
         def call(over: str) -> Column:
             if not text:

@@ -231,8 +231,9 @@ def pick_column(name: str, candidates: Sequence[Column]) -> Column | None:
     """Returns the column that a name refers to, if there is one."""
     if len({column.sql for column in candidates}) > 1:
         raise AnalysisError(
-            f"[AMBIGUOUS_REFERENCE] Reference {quote(name)} is ambiguous. "
-            "Give the DataFrames aliases, and qualify the name, as in col('a.id')."
+            f"Reference {quote(name)} is ambiguous. "
+            "Give the DataFrames aliases, and qualify the name, as in col('a.id').",
+            "AMBIGUOUS_REFERENCE",
         )
     return candidates[0] if candidates else None
 
@@ -241,6 +242,6 @@ def unresolved_column(name: str, columns: Sequence[Column]) -> AnalysisError:
     """Returns the error for an unknown column."""
     names = ", ".join(quote(column.name) for column in columns[:50])
     return AnalysisError(
-        f"[UNRESOLVED_COLUMN.WITH_SUGGESTION] A column with name {quote(name)} cannot be resolved. "
-        f"Did you mean one of the following? [{names}]."
+        f"A column with name {quote(name)} cannot be resolved. Did you mean one of the following? [{names}].",
+        "UNRESOLVED_COLUMN.WITH_SUGGESTION",
     )

@@ -81,7 +81,7 @@ def set_operation(context: Context, node: proto.SetOperation) -> Frame:
             _check_fields(context, left, right)
     if len(left.columns) != len(right.columns):
         raise AnalysisError(
-            f"[NUM_COLUMNS_MISMATCH] One input has {len(left.columns)} columns, and the other {len(right.columns)}."
+            f"One input has {len(left.columns)} columns, and the other {len(right.columns)}.", "NUM_COLUMNS_MISMATCH"
         )
     if node.set_op_type != node.SET_OP_TYPE_UNION:
         return _match_rows(context, node, left, right)

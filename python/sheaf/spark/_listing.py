@@ -225,4 +225,4 @@ def _make_relative(location: str, base: str) -> str:
 
 
 def _report_missing(location: str) -> AnalysisError:
-    return AnalysisError(f"[PATH_NOT_FOUND] Path does not exist: {location}.")
+    return AnalysisError(f"Path does not exist: {location}.", "PATH_NOT_FOUND")

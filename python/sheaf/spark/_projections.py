@@ -35,7 +35,7 @@ def select(context: Context, frame: Frame, expressions: Iterable[proto.Expressio
 def _finish(scope: Translator, columns: Sequence[Column]) -> Frame:
     if scope.has_aggregate:
         if plain := [column.name for column in columns if column.sql in scope.frame.step.ids]:
-            raise AnalysisError(f"[MISSING_GROUP_BY] The columns {plain} are not aggregated. Use groupBy or a window.")
+            raise AnalysisError(f"The columns {plain} are not aggregated. Use groupBy or a window.", "MISSING_GROUP_BY")
         return scope.expose().aggregate([], columns)
     # Spark returns the rows in the order of the last window.
     sort = tuple(replace(key, sql=scope.compute(key.sql)) for key in scope.window_order if find_ids([key.sql]))
@@ -110,7 +110,7 @@ def unpivot(context: Context, node: proto.Unpivot) -> Frame:
     others = [column for column in scope.frame.columns if not any(column.is_named(id_.name) for id_ in ids)]
     values = scope.outputs(node.values.values) if node.HasField("values") else others
     if not values:
-        raise AnalysisError("[UNPIVOT_REQUIRES_VALUE_COLUMNS] unpivot needs at least one column of values.")
+        raise AnalysisError("unpivot needs at least one column of values.", "UNPIVOT_REQUIRES_VALUE_COLUMNS")
     pairs = ", ".join(f"named_struct('name', {string(value.name)}, 'value', {value.sql})" for value in values)
     scope.frame, _, pair = scope.expose().explode(f"array({pairs})")
     name = Column(node.variable_column_name, f"{pair}.name", nullable=False)

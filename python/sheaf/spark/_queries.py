@@ -74,7 +74,7 @@ def _bind_tables(context: Context, query: Node, views: Mapping[str, Frame]) -> d
         is_path = len(node.names) == 2 and form in FILE_FORMATS and is_file_name(context, form, node.names[1])
         if table.children("version"):
             if is_view:
-                raise AnalysisError(f"[UNSUPPORTED_FEATURE.TIME_TRAVEL] The temporary view {written} has no versions.")
+                raise AnalysisError(f"The temporary view {written} has no versions.", "UNSUPPORTED_FEATURE.TIME_TRAVEL")
             if is_path:
                 node.parts = [f"{form}.{quote(context.engine.allow(node.names[1]))}"]
             elif context.engine.find_catalog_engine() is not context.engine and key in list_stored():
@@ -86,7 +86,7 @@ def _bind_tables(context: Context, query: Node, views: Mapping[str, Frame]) -> d
         elif is_path:
             name = new_name("table")
             tables[name] = read(context.engine, form, node.names[1:], None, Options({}))
-            context.engine.reporter.names[name] = written
+            context.engine.aliases[name] = written
             node.names = [name]
             node.parts = [name]
         elif key in list_stored() or key in list_folders(context) or key.removeprefix("default.") in context.views:
@@ -114,7 +114,7 @@ def _sort(context: Context, frame: Frame, keys: list[Node]) -> Frame:
         if text.isdecimal() or (text == "all" and not any(c.is_named(text) for c in frame.columns + frame.dropped)):
             ids = [column.sql for at, column in enumerate(frame.columns, 1) if text in ("all", str(at))]
             if not ids:
-                raise AnalysisError(f"[ORDER_BY_POS_OUT_OF_RANGE] The select list has no column {text}.")
+                raise AnalysisError(f"The select list has no column {text}.", "ORDER_BY_POS_OUT_OF_RANGE")
         else:
             computed = order_by(context, frame, [Expression.SortOrder(child=_as_expression(key.child()))])
             ids = [computed.sort[0].sql]

@@ -107,7 +107,7 @@ def _read_files(
         listing.table |= {"format": form, "schema": strings}
     filled = [listing for listing in listings if listing.largest_size]
     if not (filled or schema or form == "text"):
-        raise AnalysisError(f"[UNABLE_TO_INFER_SCHEMA] {listings[0].table['path']} has no data files. Pass a schema.")
+        raise AnalysisError(f"{listings[0].table['path']} has no data files. Pass a schema.", "UNABLE_TO_INFER_SCHEMA")
 
     if form == "text" and options.flag("wholetext"):
         options.reject_unused(form)
@@ -150,7 +150,7 @@ def _read_text(
         largest = max(listings, key=lambda listing: listing.largest_size)
         records = engine.collect(_scan_inference(largest, reader | {"output": "first_record"}), 1)
         if not len(records):
-            raise AnalysisError("[UNABLE_TO_INFER_SCHEMA] The CSV files have no records. Pass a schema.")
+            raise AnalysisError("The CSV files have no records. Pass a schema.", "UNABLE_TO_INFER_SCHEMA")
         reader["first_record"] = records[0][0].as_py()
     if not fields and (form == "json" or (form == "csv" and options.flag("inferSchema"))):
         scans = [_scan_inference(listing, reader | {"output": "evidence"}) for listing in listings]
@@ -260,7 +260,7 @@ def _select_version(options: Options) -> dict[str, Any]:
 def _find(engine: Engine, path: str) -> str:
     location = locate(path)
     if engine.cluster.is_local and "://" not in location and not os.path.exists(location):
-        raise AnalysisError(f"[PATH_NOT_FOUND] Path does not exist: {location}.")
+        raise AnalysisError(f"Path does not exist: {location}.", "PATH_NOT_FOUND")
     return location
 
 

@@ -123,8 +123,9 @@ class Scope:
             return found
         if plan is not None and self.find(parts):
             raise AnalysisError(
-                f"[CANNOT_RESOLVE_DATAFRAME_COLUMN] The column {quote('.'.join(parts))} belongs to another DataFrame. "
-                "Refer to it by its name, with col()."
+                f"The column {quote('.'.join(parts))} belongs to another DataFrame. "
+                "Refer to it by its name, with col().",
+                "CANNOT_RESOLVE_DATAFRAME_COLUMN",
             )
         raise unresolved_column(".".join(parts), self.frame.columns)
 

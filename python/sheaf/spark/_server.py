@@ -6,7 +6,6 @@ import atexit
 import functools
 import json
 import queue
-import re
 import secrets
 import sys
 import threading
@@ -32,7 +31,7 @@ from ._actions import Action, RunningActions, read_origin
 from ._analysis import analyze
 from ._config import configure
 from ._errors import SparkError, UnsupportedError
-from ._messages import convert_error, restore_names
+from ._messages import convert_error
 from ._session import Session
 from ._settings import get_settings
 
@@ -117,7 +116,7 @@ class Server:
         }
         name = call.method.removeprefix("/spark.connect.SparkConnectService/")
         if name not in methods:
-            return unary(lambda _, context: context.abort_with_status(_to_status(UnsupportedError(f"`{name}`"), None)))
+            return unary(lambda _, context: context.abort_with_status(_to_status(UnsupportedError(f"`{name}`"))))
         make_handler, request_type, method = methods[name]
 
         def handle(request: Any, context: grpc.ServicerContext) -> Any:
@@ -133,7 +132,7 @@ class Server:
                 with self._actions.run(action), settings.bind():
                     return method(request)
             except Exception as error:
-                context.abort_with_status(_to_status(error, self._sessions.get(getattr(request, "session_id", ""))))
+                context.abort_with_status(_to_status(error))
 
         return make_handler(handle, request_type.FromString, lambda response: response.SerializeToString())
 
@@ -158,7 +157,7 @@ class Server:
 
     def _reattach(self, request: proto.ReattachExecuteRequest) -> Iterator[proto.ExecutePlanResponse]:
         if request.operation_id not in self._operations:
-            raise SparkError("[INVALID_HANDLE.OPERATION_NOT_FOUND] The operation has not started.")
+            raise SparkError("The operation has not started.", "INVALID_HANDLE.OPERATION_NOT_FOUND")
         return iter(self._operations[request.operation_id].result()[int(request.last_response_id or 0) :])
 
     def _release_operation(self, request: proto.ReleaseExecuteRequest) -> proto.ReleaseExecuteResponse:
@@ -237,27 +236,23 @@ def _encode_rows(table: pa.Table) -> Iterator[proto.ExecutePlanResponse]:
         yield proto.ExecutePlanResponse(arrow_batch=encoded)
 
 
-def _describe(error: Exception, session: Session | None) -> str:
-    """Returns the message of an error, with the user's names in place of generated ones."""
-    if not isinstance(error, SparkError | OSError):
-        return "".join(["internal error in sheaf.spark\n", *traceback.format_exception(error, limit=-4)])
-    if session is None:
+def _describe(error: Exception) -> str:
+    if isinstance(error, SparkError | OSError):
         return str(error)
-    names = {column.sql: column.name for frame in list(session.frames.values()) for column in frame.columns}
-    return restore_names(str(error), names | session.engine.reporter.names)
+    return "".join(["internal error in sheaf.spark\n", *traceback.format_exception(error, limit=-4)])
 
 
-def _to_status(error: Exception, session: Session | None) -> grpc.Status:
+def _to_status(error: Exception) -> grpc.Status:
     error = convert_error(error) if isinstance(error, SheafError) else error
     java_class = error.java_class if isinstance(error, SparkError) else SparkError.java_class
-    data = _describe(error, session).encode()
+    data = _describe(error).encode()
     if len(data) > _MAX_MESSAGE_BYTES:
         data = data[: _MAX_MESSAGE_BYTES // 2] + b"\n...\n" + data[-_MAX_MESSAGE_BYTES // 2 :]
     message = data.decode(errors="ignore")
     info = error_details_pb2.ErrorInfo(reason=java_class, domain="org.apache.spark")
     info.metadata["classes"] = json.dumps([info.reason])
-    if condition := re.match(r"\[([A-Z_.]+)\]", message):
-        info.metadata["errorClass"] = condition[1]
+    if isinstance(error, SparkError) and error.condition:
+        info.metadata["errorClass"] = error.condition
     # The client would retry UNAVAILABLE for minutes.
     status = status_pb2.Status(code=code_pb2.INTERNAL, message=message)
     status.details.add().Pack(info)

@@ -82,6 +82,7 @@ class Session(Context):
             raise UnsupportedError(f"the DataFrame operation `{kind}`")
         with self.settings.bind(plan, is_ml=kind == "ml_relation"):
             frame = _RELATIONS[kind](self, getattr(relation, kind))
+        self.engine.column_names |= {column.sql: column.name for column in frame.columns}
         if frame.step.scans > MAX_SCANS:
             frame = self.engine.store(frame)
         if plan is None:

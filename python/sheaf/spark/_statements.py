@@ -31,7 +31,7 @@ def bind_parameters(context: Context, node: proto.SQL) -> str:
     bound = [found for found in tree.children() if not found.names or found.names[0] in node.named_arguments]
     for parameter in bound:
         if not parameter.names and not positional:
-            raise AnalysisError("[UNBOUND_SQL_PARAMETER] The statement has more `?` than arguments.")
+            raise AnalysisError("The statement has more `?` than arguments.", "UNBOUND_SQL_PARAMETER")
         value = node.named_arguments[parameter.names[0]] if parameter.names else positional.pop(0)
         parameter.parts = [f" {scope.value(value).sql} "]
     return str(tree if bound else node.query)

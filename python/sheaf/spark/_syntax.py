@@ -79,7 +79,7 @@ def enclose(text: str) -> str:
     """Returns one expression in parentheses, so that it can be part of a statement."""
     item = parse("item", text).child()
     if item.names:
-        raise ParseError(f"[PARSE_SYNTAX_ERROR] Expected an expression without an alias: {text}")
+        raise ParseError(f"Expected an expression without an alias: {text}", "PARSE_SYNTAX_ERROR")
     return f"({item})"
 
 

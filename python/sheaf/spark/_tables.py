@@ -63,7 +63,7 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
     delta = _describe_delta(context, options)
     options.reject_unused(node.source or "table")
     if len({column.name.lower() for column in frame.columns}) < len(frame.columns):
-        raise AnalysisError("[COLUMN_ALREADY_EXISTS] Cannot write two columns of the same name. Rename or drop one.")
+        raise AnalysisError("Cannot write two columns of the same name. Rename or drop one.", "COLUMN_ALREADY_EXISTS")
 
     table = context.engine.list_tables().get(key)
     by_position = is_insertion(node)
@@ -274,7 +274,7 @@ def _bind_views(
         if frame := find_view(name):
             if action["kind"] == "create_view":
                 raise AnalysisError(
-                    f"[INVALID_TEMP_OBJ_REFERENCE] A stored view cannot read the temporary view `{name}`."
+                    f"A stored view cannot read the temporary view `{name}`.", "INVALID_TEMP_OBJ_REFERENCE"
                 )
             # A job file reserves names such as `predictions`. The last part remains the alias.
             prefix = "" if "." in name else "temp_view."

@@ -86,7 +86,7 @@ class Udf:
         name = f"udf_{hashlib.sha256(repr(arguments).encode()).hexdigest()[:16]}"
         returns = job_type(self.returns)
         self._engine.functions[name] = {"call": f"{_MODULE}:Function", "returns": returns, "arguments": arguments}
-        self._engine.reporter.names[name] = self.name
+        self._engine.aliases[name] = self.name
         return name
 
     def map_batches(self, frame: Frame) -> Frame:

@@ -63,7 +63,9 @@ class Views(MutableMapping[str, Frame]):
             self._views[name] = previous
             self.invalidate()
             if isinstance(error, AnalysisError | InvalidJob):
-                raise AnalysisError(f"[RECURSIVE_VIEW] The view `{name}` reads itself. Choose another name.") from error
+                raise AnalysisError(
+                    f"The view `{name}` reads itself. Choose another name.", "RECURSIVE_VIEW"
+                ) from error
             raise
         if not is_same_frame(previous.frame, current):
             self._engine.cache.remove(previous.frame)
@@ -125,8 +127,9 @@ class Views(MutableMapping[str, Frame]):
             wanted = field.dataType.simpleString()
             if not can_upcast(kind, field.dataType):
                 raise AnalysisError(
-                    f"[CANNOT_UP_CAST_DATATYPE] The column `{field.name}` of the view `{name}` is {wanted}, but its "
-                    f"query now gives {found}. Create the view again."
+                    f"The column `{field.name}` of the view `{name}` is {wanted}, but its "
+                    f"query now gives {found}. Create the view again.",
+                    "CANNOT_UP_CAST_DATATYPE",
                 )
             if found != wanted:
                 frame = frame.with_columns(Column(field.name, f"CAST({column.sql} AS {type_sql(field.dataType)})"))

@@ -50,7 +50,7 @@ def write(engine: Engine, frame: Frame, target: Target) -> bool:
     if target.form not in ("parquet", "delta", "csv", "json", "text"):
         raise UnsupportedError(f"writing the format {target.form}", "use parquet, delta, csv, json or text")
     if len({column.name.lower() for column in frame.columns}) < len(frame.columns):
-        raise AnalysisError("[COLUMN_ALREADY_EXISTS] Cannot write two columns of the same name. Rename or drop one.")
+        raise AnalysisError("Cannot write two columns of the same name. Rename or drop one.", "COLUMN_ALREADY_EXISTS")
     if target.form == "parquet":
         frame = _format_partitions(engine, frame, target)
     elif target.form == "delta":

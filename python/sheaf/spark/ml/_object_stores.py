@@ -87,7 +87,7 @@ def _download(op: Operator, location: str, folder: str) -> bool:
     engine = op.session.engine
     is_model = f"WHERE startswith(path, '{_ARCHIVE}/') OR startswith(path, 'metadata/part-') LIMIT 1"
     if not _select_files(engine, location, "path", is_model):
-        raise AnalysisError(f"[PATH_NOT_FOUND] There is no saved model at {location}.")
+        raise AnalysisError(f"There is no saved model at {location}.", "PATH_NOT_FOUND")
     for row in _select_files(engine, location, "path, bytes", "WHERE contains(path, '/part-')"):
         _append(Path(folder), row["path"], row["bytes"])
     return True

@@ -126,7 +126,7 @@ def load(location: str, wanted: Operator, is_model: bool) -> tuple[Operator, Mod
     path = _to_local(location)
     files = sorted(path.glob("metadata/part-*"))
     if not files:
-        raise AnalysisError(f"[PATH_NOT_FOUND] Path does not exist: {path / 'metadata'}.")
+        raise AnalysisError(f"Path does not exist: {path / 'metadata'}.", "PATH_NOT_FOUND")
     metadata = json.loads(files[0].read_text("utf-8"))
     if "sheafFormat" not in metadata and metadata["class"] == wanted.java_class:
         return load_from_spark(path, metadata, wanted, is_model)

@@ -80,7 +80,7 @@ def _read_rows(folder: Path) -> list[dict[str, Any]]:
     """Returns the rows of a folder, with vectors as lists and matrices as lists of rows."""
     rows = [row for file in sorted(folder.glob("part-*")) for row in pq.ParquetFile(file).read().to_pylist()]
     if not rows:
-        raise AnalysisError(f"[PATH_NOT_FOUND] The saved model has no rows in {folder}. Copy its whole directory.")
+        raise AnalysisError(f"The saved model has no rows in {folder}. Copy its whole directory.", "PATH_NOT_FOUND")
     return [{name: _to_lists(value) for name, value in row.items()} for row in rows]
 
 
