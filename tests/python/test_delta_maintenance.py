@@ -57,6 +57,24 @@ class Maintenance(ChangeCase):
         self.assertRegex(self.sql("RESTORE t VERSION AS OF 0", t=path, code=2), "version 0 .* was deleted")
         self.assertEqual(read_rows(path), rows)
 
+    def test_restore_rejects_the_files_that_a_running_vacuum_will_delete(self):
+        path = self.create_rows("racing")
+        replaced = {file: file.read_bytes() for file in list_files(path)}
+        write_deltalake(path, ROWS[:1], mode="overwrite")
+        self.sql(f"{NO_RETENTION}; VACUUM t", t=path)
+        # This is the state before the first deletion.
+        for file, content in replaced.items():
+            file.parent.mkdir(exist_ok=True)
+            file.write_bytes(content)
+        DeltaTable(path).create_checkpoint()
+        self.assertIn("VACUUM has begun", self.sql("RESTORE t VERSION AS OF 0", t=path, code=2))
+
+        self.sql("VACUUM t", t=path)
+        self.assertEqual((DeltaTable(path).version(), list_files(path) & replaced.keys()), (3, set()))
+        DeltaTable(path).delete()
+        self.sql("RESTORE t VERSION AS OF 1", t=path)
+        self.assertEqual(read_rows(path), read_rows(path, 1))
+
     def test_vacuum_reads_the_tombstones_of_a_checkpoint(self):
         path = self.create_rows("short_log")
         DeltaTable(path).delete()
