@@ -59,6 +59,8 @@ class Bucket(SessionCase):
             self.spark.range(2).coalesce(1).write.save(f"s3a://models/{form}", form)
         for path in ("parquet", "parquet/part-00000.parquet", "delta"):
             self.assertEqual(self.spark.read.schema("id long").parquet(f"s3a://models/{path}").collect(), [(0,), (1,)])
+        with self.assertRaisesRegex(PySparkException, "name each table"):
+            self.spark.read.parquet("s3a://models/[pd]*").count()
 
     def test_an_overwrite_leaves_nothing_of_a_nested_output(self):
         self.spark.range(1).write.csv("s3a://models/nested/summary")

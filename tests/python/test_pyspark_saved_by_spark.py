@@ -9,6 +9,7 @@ import pyarrow.parquet as pq
 import test_pyspark_ml
 from pyspark.errors import PySparkException
 from pyspark.ml import PipelineModel
+from pyspark.ml.feature import Word2VecModel
 from pyspark_ml_cases import list_differences
 from pyspark_saved_cases import ARCHIVE, list_pipelines, make_inputs, score
 
@@ -58,3 +59,12 @@ class SavedBySpark(test_pyspark_ml.SessionCase):
         for file in Path("partial").glob("stages/3_*/data/part-*"):
             pq.write_table(pq.read_table(file)[:-1], file)
         self.assertRaisesRegex(PySparkException, "lacks some nodes", PipelineModel.load, "partial")
+
+    def test_a_missing_part_of_word_vectors_is_noticed(self):
+        stage = shutil.copytree(next(Path("saved").glob("*/stages/*Word2Vec*")), "words")
+        [part] = Path(stage).glob("data/part-*")
+        for name in ("part-00002-a.parquet", ".part-00001-a.parquet.crc"):
+            evidence = shutil.copy(part, part.with_name(name))
+            self.assertRaisesRegex(PySparkException, "lacks some words", Word2VecModel.load, stage)
+            evidence.unlink()
+        self.assertEqual(Word2VecModel.load(stage).getVectors().count(), len(pq.read_table(part)))

@@ -7,7 +7,7 @@ import os
 import shutil
 from pathlib import Path
 
-from pyspark.errors import UnsupportedOperationException
+from pyspark.errors import AnalysisException, UnsupportedOperationException
 from pyspark_case import SessionCase
 from pyspark_programs import make_namespace, read_answers
 
@@ -86,6 +86,33 @@ class WriteEffects(SessionCase):
             self.assert_programs("z2")
         self.assertEqual(self.spark.table("z2").count(), 3)
 
+    def test_a_view_from_utc_rejects_local_times_in_another_zone(self):
+        self.spark.sql("CREATE TABLE visits AS SELECT 1 AS id, TIMESTAMP_NTZ'2020-01-01' AS t")
+        for view in (
+            "times AS SELECT t AS u FROM visits",
+            "above AS SELECT u FROM times",
+            "ids AS SELECT id FROM visits",
+        ):
+            self.spark.sql(f"CREATE VIEW {view}")
+        self.spark.conf.set(ZONE, "Asia/Tokyo")
+        with self.assert_rejected("column `t` of `default.visits`"):
+            self.spark.sql("SELECT hour(u) FROM above").collect()
+        self.assertEqual(self.spark.table("ids").collect(), [(1,)])
+
+    def test_replace_where_checks_the_rows_of_a_new_table(self):
+        writer = self.values("(1, 'x'), (2, NULL)").write
+        with self.assertRaisesRegex(AnalysisException, "DELTA_REPLACE_WHERE_MISMATCH"):
+            writer.saveAsTable("checked", "delta", "overwrite", replaceWhere="p = 'x'")
+        self.assertFalse(self.spark.catalog.tableExists("checked"))
+        writer.saveAsTable("checked", "delta", "overwrite", replaceWhere="a > 0")
+        self.assertEqual(self.spark.table("checked").count(), 2)
+
+    def test_a_table_has_the_overwrite_mode_of_its_latest_definition(self):
+        self.assert_programs("t1", "t2")
+
+    def test_a_negative_zero_is_cached_and_an_untyped_map_is_collected(self):
+        self.assert_programs("t3", "t4")
+
     def test_delta_ignores_only_a_table(self):
         os.makedirs("parent/empty")
         for count in (2, 3):
@@ -108,8 +135,9 @@ class WriteEffects(SessionCase):
         self.assertCountEqual(self.spark.read.load(path, "delta").cache().collect(), [(2, "y"), (3, "x")])
         self.values("(4, 'z')").write.insertInto(name)
         self.assertEqual(self.spark.read.load(path, "delta").count(), 3)
-        with self.assert_rejected("name each table"):
-            self.spark.read.parquet("lake/*").count()
+        for pattern in ("lake/*", "lake/{Named,Other}.v1"):
+            with self.assert_rejected("name each table"):
+                self.spark.read.parquet(pattern).count()
 
     def test_a_new_name_keeps_the_partitions_of_a_delta_table(self):
         rows = self.values("(1, 'x'), (2, 'y')")

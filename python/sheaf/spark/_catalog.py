@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
+from pyspark.sql import types as t
 from pyspark.sql.connect import proto
 
 from .._program import call_json
@@ -18,8 +19,11 @@ from ._frame import Frame
 from ._listing import refresh_files
 from ._options import Options, locate
 from ._reading import read, read_named
+from ._settings import get_settings
 from ._steps import list_lineage
+from ._syntax import split_at_words
 from ._text import quote, split_name
+from ._types import parse_schema
 from ._views import FILE_FORMATS
 
 ENGINE_CATALOG = "sheaf_catalog"
@@ -60,6 +64,8 @@ def find_table(context: Context, name: str, options: Options | None = None) -> F
     table = context.engine.list_tables().get(key)
     if table and table["type"] != "VIEW":
         return read_named(context.engine, key, table, options or Options({}))
+    if table:
+        reject_local_times(context, [key], quote_name(key))
     if table and context.engine.find_catalog_engine() is not context.engine:
         return context.engine.from_arrow(context.engine.execute(f"SELECT * FROM {quote_name(key)}"))
     if table or key.count(".") > 1:
@@ -70,6 +76,31 @@ def find_table(context: Context, name: str, options: Options | None = None) -> F
     if key.removeprefix("default.") in context.views:
         return context.views[key.removeprefix("default.")]
     raise _report_missing(name)
+
+
+def reject_local_times(context: Context, keys: Sequence[str], sql: str) -> None:
+    """Rejects SQL in which the engine may read a table's `timestamp_ntz` as a time in UTC, also through a view."""
+    if get_settings().zone == "UTC" or not sql:
+        return
+    tables = context.engine.list_tables()
+    reached = [key for key in keys if key in tables]
+    texts = [sql.lower()]
+    for key in reached:
+        if tables[key]["type"] == "VIEW":
+            # The last row has the view's query.
+            texts.append(context.engine.execute(f"DESCRIBE EXTENDED {quote_name(key)}")[1][-1].as_py().lower())
+            reached += [new for new in tables if new not in reached and _mentions(texts[-1], tables[new]["name"])]
+
+    for key in reached:
+        for field in parse_schema(tables[key]["narrow_columns"]) if tables[key]["narrow_columns"] else ():
+            is_used = any("*" in text or _mentions(text, field.name.lower()) for text in texts)
+            if is_used and t._has_type(field.dataType, t.TimestampNTZType):
+                feature = f"the timestamp_ntz column `{field.name}` of `{key}` in this statement or view outside UTC"
+                raise UnsupportedError(feature, "query the table or a temporary view, or store a timestamp")
+
+
+def _mentions(sql: str, name: str) -> bool:
+    return name in split_at_words(sql)[1::2] or quote(name) in sql or f'"{name}"' in sql
 
 
 def _report_missing(name: str) -> AnalysisError:

@@ -216,7 +216,8 @@ class Engine:
         items = ", ".join(f"{_encode(id_, kind)} AS {id_[2:]}" for id_, kind in types.items())
         statement = f"SELECT {items} FROM {frame.step.name}"
         table = self.stored_files.create()
-        if self.write(statement, frame, {"prepared": table["path"]}):
+        # By Spark's rules, a write keeps the sign of -0.0.
+        if self.write(statement, frame, {"prepared": table["path"], "spark": {}}):
             table["schema"] = {id_[2:]: "binary" for id_, kind in types.items() if kind == t.BinaryType()}
         else:
             table["path"] = str(self.download(statement, frame))

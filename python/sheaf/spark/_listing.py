@@ -129,12 +129,12 @@ def exists(engine: Engine, location: str, patterns: Sequence[str] = ()) -> bool:
 
 def find_delta_tables(engine: Engine, paths: Sequence[str]) -> list[str]:
     """Returns the paths that have a Delta log. A remote path costs a query, so a long list is judged by its first."""
+    logs: dict[str, list[str]] = {}
 
     def has_log(path: str, *, may_query: bool) -> bool:
         root, pattern = _split_glob(engine, path)
         if pattern:
-            if glob.glob(f"{pattern}/_delta_log", root_dir=root):
-                raise UnsupportedError(f"reading the Delta tables that {path} matches as Parquet", "name each table")
+            logs.setdefault(root, []).append(f"{pattern}/_delta_log")
             return False
         log = f"{root}/_delta_log"
         if os.path.exists(root):
@@ -144,7 +144,11 @@ def find_delta_tables(engine: Engine, paths: Sequence[str]) -> list[str]:
         # On a cluster's disk, nothing can be listed below a path that is a file.
         return exists(engine, log) if "://" in root else exists(engine, root, ["_delta_log"])
 
-    return [path for at, path in enumerate(paths) if has_log(path, may_query=not at or len(paths) <= _MAX_TABLES)]
+    tables = [path for at, path in enumerate(paths) if has_log(path, may_query=not at or len(paths) <= _MAX_TABLES)]
+    for root, patterns in logs.items():
+        if exists(engine, root, patterns):
+            raise UnsupportedError(f"reading the Delta tables in {root} as Parquet by a pattern", "name each table")
+    return tables
 
 
 def format_url(directory: str, path: str) -> str:

@@ -11,7 +11,7 @@ from pyspark.sql.connect import proto
 from pyspark.sql.types import ArrayType, DataType, MapType, NullType, StructType
 
 from ._cache import ALL_TABLES, reads_table
-from ._catalog import find_table, list_folders, list_partition_columns, qualify_name, quote_name
+from ._catalog import find_table, list_folders, list_partition_columns, qualify_name, quote_name, reject_local_times
 from ._config import AUTO_MERGE, OVERWRITE_MODE, RETENTION_CHECK
 from ._context import Context
 from ._errors import AnalysisError, IllegalArgumentError, UnsupportedError
@@ -20,13 +20,10 @@ from ._functions import SEEDED_FUNCTIONS
 from ._options import Options, locate
 from ._queries import run_query
 from ._settings import get_settings
-from ._syntax import Node, enclose, split_at_words
+from ._syntax import Node, enclose
 from ._text import quote, split_name, string
-from ._types import parse_schema
 from ._writing import has_path, label_commit, report_local_times
 
-_MODE_COMMENTS = {mode: f"partitionOverwriteMode={mode}" for mode in ("static", "dynamic")}
-"""A Parquet table has no properties, so its comment keeps the option of the writer that has created it."""
 _TIME_TYPES = ("date", "timestamp", "timestamp_ntz")
 
 
@@ -56,7 +53,7 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
     path = options.get("path") and context.engine.allow(options.get("path"))
     condition = options.get("replaceWhere") if mode == "overwrite" else ""
     own_mode = options.get("partitionOverwriteMode").lower()
-    if own_mode and own_mode not in _MODE_COMMENTS:
+    if own_mode not in ("", "static", "dynamic"):
         raise IllegalArgumentError(f"partitionOverwriteMode must be static or dynamic, not {own_mode}")
     is_dynamic = (own_mode or context.conf[OVERWRITE_MODE].lower()) != "static"
     is_delta = (node.source or context.conf["spark.sql.sources.default"]).lower() == "delta"
@@ -73,7 +70,7 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
         context.engine.execute(f"CREATE TABLE {name} USING delta LOCATION {string(path)}")
         table = context.engine.list_tables().get(key)
     if by_position and mode == "overwrite" and table and table["format"] != "delta":
-        is_dynamic = _is_dynamic(context, table)
+        is_dynamic = (table["overwrite_mode"] or context.conf[OVERWRITE_MODE].lower()) != "static"
         if own_mode == "dynamic" and not is_dynamic and list_partition_columns(context, key):
             feature = "the option partitionOverwriteMode of insertInto, which Spark ignores"
             raise UnsupportedError(feature, f"set {OVERWRITE_MODE}")
@@ -90,11 +87,16 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
     if by_position or (table and (mode == "append" or condition or (mode == "overwrite" and keeps_schema))):
         if table:
             _check_definition(context, key, table, node, path)
-            _reject_local_times(context, [key], condition)
+            reject_local_times(context, [key], condition)
             frame = _convert_times(context, frame, key, by_position=by_position)
+            if is_partial and keeps_schema and table["format"] == "parquet":
+                # Spark defines the table again, with the options of this writer.
+                _set_overwrite_mode(context, name, own_mode)
         words = ["INSERT", "OVERWRITE" if mode == "overwrite" else "INTO", name, "" if by_position else "BY NAME"]
         words += [f"REPLACE WHERE {enclose(condition)}"] if condition else []
     else:
+        if condition:
+            _check_new_rows(context, frame, condition)
         if is_delta:
             report_local_times(context.engine, frame)
         types = zip(frame.columns, context.engine.types(frame), strict=True)
@@ -105,7 +107,7 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
         if node.partitioning_columns:
             words.append(f"PARTITIONED BY ({', '.join(map(quote, node.partitioning_columns))})")
         if own_mode and node.partitioning_columns and not is_delta:
-            words.append(f"COMMENT {string(_MODE_COMMENTS[own_mode])}")
+            words.append(f"OPTIONS (partitionOverwriteMode {string(own_mode)})")
         words += [path and f"LOCATION {string(path)}", "AS"]
     context.engine.execute(
         " ".join(words), frame, dynamic_overwrite=is_dynamic, schema_evolution=merges_schema, **delta
@@ -117,10 +119,18 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
         warnings.warn(f"{message}; call localCheckpoint() first to keep the old ones", stacklevel=1)
 
 
-def _is_dynamic(context: Context, table: Mapping[str, str]) -> bool:
-    """Returns whether INSERT OVERWRITE keeps the partitions of a table that get no rows."""
-    stored = (mode for mode, comment in _MODE_COMMENTS.items() if comment == table["comment"])
-    return next(stored, context.conf[OVERWRITE_MODE].lower()) != "static"
+def _set_overwrite_mode(context: Context, name: str, mode: str) -> None:
+    key = string("option.partitionOverwriteMode")
+    change = f"SET TBLPROPERTIES ({key} = {string(mode)})" if mode else f"UNSET TBLPROPERTIES ({key})"
+    context.engine.execute(f"ALTER TABLE {name} {change}")
+
+
+def _check_new_rows(context: Context, frame: Frame, condition: str) -> None:
+    """Applies `replaceWhere` to the rows of a new table."""
+    others = context.sql(f"SELECT 1 AS one FROM new_rows WHERE {enclose(condition)} IS NOT TRUE", {"new_rows": frame})
+    if len(context.engine.collect(others, 1)):
+        message = f"Some rows do not satisfy the replaceWhere condition {condition}. Filter the rows by it."
+        raise AnalysisError(message, "DELTA_REPLACE_WHERE_MISMATCH")
 
 
 def _map_types(context: Context, frame: Frame) -> dict[str, str]:
@@ -166,19 +176,6 @@ def _convert_inserted_times(context: Context, rows: Frame, key: str, tree: Node)
             feature = "timestamp_ntz with other dates or times in this form of INSERT outside UTC"
             raise UnsupportedError(feature, "insert all columns by position")
     return rows
-
-
-def _reject_local_times(context: Context, keys: list[str], sql: str) -> None:
-    """Rejects SQL in which the engine may read a table's `timestamp_ntz` as a time in UTC."""
-    if get_settings().zone == "UTC" or not sql:
-        return
-    words = split_at_words(sql.lower())[1::2]
-    for key, table in context.engine.list_tables().items():
-        for field in parse_schema(table["narrow_columns"]) if key in keys and table["narrow_columns"] else ():
-            is_used = "*" in sql or field.name.lower() in words or quote(field.name.lower()) in sql.lower()
-            if is_used and "timestamp_ntz" in _list_time_types(field.dataType):
-                feature = f"the timestamp_ntz column `{field.name}` of `{key}` in this statement outside UTC"
-                raise UnsupportedError(feature, "use a query or a temporary view, or store a timestamp")
 
 
 def _describe_delta(context: Context, options: Options) -> dict[str, Any]:
@@ -229,12 +226,11 @@ def run_on_engine(context: Context, action: Mapping[str, Any], tree: Node, views
     settings = _describe_delta(context, Options({}))
     if action["kind"] == "write" and rows:
         key = qualify_name(context, action["name"])
-        if table := context.engine.list_tables().get(key):
-            settings["dynamic_overwrite"] = _is_dynamic(context, table)
+        if key in context.engine.list_tables():
             rows = _convert_inserted_times(context, rows, key, tree)
     elif action["kind"] in ("write", "create_view"):
         keys = [qualify_name(context, ".".join(node.names)) for node in tree.find("table_name")]
-        _reject_local_times(context, keys, str(tree))
+        reject_local_times(context, keys, str(tree))
     result = context.engine.execute(str(tree), rows, used, **settings)
     if action["kind"] == "drop":
         context.engine.cache.clear(key)

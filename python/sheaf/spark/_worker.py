@@ -62,7 +62,9 @@ def find_arrow_type(kind: t.DataType, zone: str = "UTC") -> pa.DataType:
         case t.ArrayType():
             return pa.list_(find_arrow_type(kind.elementType, zone))
         case t.MapType():
-            return pa.map_(find_arrow_type(kind.keyType, zone), find_arrow_type(kind.valueType, zone))
+            # The keys of `map()` have no type, which PyArrow does not allow.
+            key = pa.string() if kind.keyType == t.NullType() else find_arrow_type(kind.keyType, zone)
+            return pa.map_(key, find_arrow_type(kind.valueType, zone))
         case t.TimestampType():
             return pa.timestamp("us", zone)
     return to_arrow_type(kind)

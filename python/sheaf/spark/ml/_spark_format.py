@@ -84,6 +84,13 @@ def _read_rows(folder: Path) -> list[dict[str, Any]]:
     return [{name: _to_lists(value) for name, value in row.items()} for row in rows]
 
 
+def _has_all_parts(folder: Path) -> bool:
+    """Returns whether the files of a folder are numbered without gaps, and include all that have a checksum file."""
+    names = sorted(file.name for file in folder.glob("part-*"))
+    summed = {file.stem.removeprefix(".") for file in folder.glob(".part-*.crc")}
+    return summed.issubset(names) and all(name.startswith(f"part-{at:05}") for at, name in enumerate(names))
+
+
 def _to_lists(value: Any) -> Any:
     if not isinstance(value, dict) or "values" not in value:
         return value
@@ -123,6 +130,7 @@ def _read_model(op: Operator, path: Path, metadata: Mapping[str, Any]) -> Model:
         case "CountVectorizer":
             return Vocabulary(*read("vocabulary"))
         case "Word2Vec":
+            op.check(_has_all_parts(path / "data"), f"{path} lacks some words; copy its whole directory")
             rows = _read_rows(path / "data")
             return WordVectors([row["word"] for row in rows], [row["vector"] for row in rows])
         case "PCA":
