@@ -139,6 +139,25 @@ class Messages(SessionCase):
         with self.assertRaises(errors.NumberFormatException):
             rows.select(rows.s.cast("int")).write.parquet("unwritten")
 
+    def test_a_plan_has_the_names_of_the_program(self):
+        self.spark.range(2).toDF("amount").write.parquet("explained")
+        cached = self.spark.createDataFrame([(1, ["a"])], "amount long, tags array<string>").localCheckpoint()
+        rows = self.spark.read.parquet("explained").join(cached, "amount")
+        rows.select(F.udf(str)("amount").alias("text"), F.explode("tags").alias("tag")).createTempView("tagged")
+        plan = self.spark.sql("SELECT text, max(tag) FROM tagged GROUP BY text")._explain_string()
+        self.assertIn("amount", plan)
+        self.assertNotRegex(plan, r"__(c\d|out|item|step)|(\bc|table_|rows_)\d{6}|udf_[0-9a-f]{16}")
+
+    def test_an_error_has_its_condition_once(self):
+        for condition, action in {
+            "SCHEMA_NOT_FOUND": lambda: self.spark.sql("DROP DATABASE absent"),
+            "UNRESOLVED_COLUMN.WITH_SUGGESTION": self.spark.range(1).select("absent").collect,
+            "USER_RAISED_EXCEPTION": self.spark.range(1).selectExpr("raise_error('[PATH_NOT_FOUND] no')").collect,
+        }.items():
+            with self.assertRaises(errors.PySparkException) as caught:
+                action()
+            self.assertEqual((caught.exception.getCondition(), str(caught.exception).count(condition)), (condition, 1))
+
     def test_a_name_that_looks_generated_is_kept(self):
         with self.assertRaisesRegex(errors.AnalysisException, "table_202601"):
             self.spark.sql("SELECT * FROM table_202601")

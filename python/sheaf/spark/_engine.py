@@ -222,6 +222,7 @@ class Engine:
         else:
             table["path"] = str(self.download(statement, frame))
         rows = scan(table, {id_: _decode(id_[2:], kind) for id_, kind in types.items()})
+        rows.labels = {id_[2:]: self.column_names.get(id_, "(expression)") for id_ in ids}
         # A timestamp without a zone is written as one in UTC.
         return replace(rows, settings=DEFAULT_SETTINGS)
 

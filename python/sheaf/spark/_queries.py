@@ -245,6 +245,7 @@ def _scan_query(context: Context, query: Node, tables: Mapping[str, Frame]) -> F
     steps = tuple(table.step for table in tables.values())
     metadata = {column.sql: column.metadata for table in tables.values() for column in table.columns}
     aliases: dict[str, str] = {}
+    labels = {}
     columns = []
     sort = []
     for field in context.engine.describe(sql, *steps, is_own_sql=True):
@@ -253,11 +254,13 @@ def _scan_query(context: Context, query: Node, tables: Mapping[str, Frame]) -> F
         aliases[id_] = f"__item{label['position']}"
         if label["order"]:
             sort.append(SortKey(id_, label["order"]))
+            labels[field.name] = "(order)"
         else:
-            name = restore_udf_names(context, label["name"])
+            name = labels[field.name] = restore_udf_names(context, label["name"])
             # Arrow does not tell the units of an interval.
             kind = None if pa.types.is_duration(field.type) else from_arrow_type(field.type)
             columns.append(Column(name, id_, kind, metadata.get(label["origin"], {})))
     reads_catalog = any(_join_name(node.child("table_name")) not in tables for node in _find_tables(query))
     step = Step(steps, aliases, (f"({sql}) AS __query({', '.join(aliases.values())})",), reads_catalog=reads_catalog)
+    step.labels = labels
     return Frame(step, tuple(columns), (), tuple(sort), filters=sum(table.filters for table in tables.values()))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from ._steps import FILE_PATH, Query, find_ids
 
+_NUMBERED_COLUMN = re.compile(r"\b(__(?:out|item|field|index)(\d+))\b")
 _HELPER_NAMES = {
     FILE_PATH: "(file)",
     "sheaf_row_position": "(row)",
@@ -22,8 +24,14 @@ def build_source_map(
 ) -> dict[str, Any]:
     """Names all that a query generates. `folder` has the session's temporary files."""
     texts = [query.sql, *(table.get("sql", "") for table in query.tables.values())]
-    names = {id_: columns.get(id_, "(expression)") for id_ in find_ids(texts)}
-    names |= {step.name: "(DataFrame)" for step in query.steps}
+    names = {name: f"(column {at})" for text in texts for name, at in _NUMBERED_COLUMN.findall(text)}
+    labels: dict[str, str] = {}
+    for step in query.steps:
+        names |= {step.name: "(DataFrame)", **(step.stored or step).labels}
+        # A copy has the name of its source.
+        labels |= {id_: columns.get(id_) or labels.get(sql, "(expression)") for id_, sql in step.items.items()}
+    for id_ in find_ids(texts):
+        names[id_] = columns.get(id_) or labels.get(id_, "(expression)")
     for name, table in query.tables.items():
         path = table.get("path", "")
         names[name] = path.removeprefix("table://") or table.get("connection", "(DataFrame)")

@@ -83,6 +83,8 @@ class Step:
     """The files and directories that the patterns of a scan matched when it was defined."""
     origins: dict[str, str] = field(default_factory=dict)
     """The expressions over this step, and how the user wrote them."""
+    labels: Mapping[str, str] = field(default_factory=dict)
+    """The user's terms for the generated names of the source's columns."""
     stored: Step | None = None
     """A scan of the stored rows, which replaces this step if it has the columns that a query needs."""
 
