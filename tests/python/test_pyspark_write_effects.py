@@ -113,6 +113,12 @@ class WriteEffects(SessionCase):
     def test_a_negative_zero_is_cached_and_an_untyped_map_is_collected(self):
         self.assert_programs("t3", "t4")
 
+    def test_a_write_of_another_session_renews_a_cache(self):
+        self.assert_programs("t13")
+
+    def test_unusual_partitions_and_types_in_full_tier(self):
+        self.assert_programs("t8", "t11", "t12", "t16", "t19")
+
     def test_delta_ignores_only_a_table(self):
         os.makedirs("parent/empty")
         for count in (2, 3):

@@ -1,7 +1,7 @@
 """Cached frames, and the events that end or renew them.
 
 The rows are stored by the first action that reads them, as `Step.stored`. As in Spark, they also serve an equal plan
-that the program builds again, and a write of this session renews the caches that read its target.
+that the program builds again, and a write of this process renews the caches that read its target.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ import re
 import shutil
 import tempfile
 import threading
+import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -25,7 +26,7 @@ from .._program import InvalidJob, SheafError, call, call_json
 from .._yaml import literal as escape_parameters
 from ._actions import InterruptibleLock, label_command
 from ._added_files import ship_files
-from ._cache import Cache, match_locations
+from ._cache import ALL_TABLES, Cache, match_locations
 from ._config import AUTO_MERGE, DEFAULTS, OVERWRITE_MODE
 from ._errors import UnsupportedError
 from ._frame import Column, Frame, SortKey
@@ -53,6 +54,9 @@ _LIST_TABLES = "SHOW ALL TABLES"
 _MAX_SUSPECTS = 50
 """The number of expressions that are planned one by one, to find the cause of an error."""
 
+_OPEN_ENGINES: weakref.WeakValueDictionary[Path, Engine] = weakref.WeakValueDictionary()
+"""The engines of this process's sessions, by their folders."""
+
 
 class Engine:
     """The connection of one Spark session to a cluster, with its temporary files."""
@@ -79,6 +83,7 @@ class Engine:
         self._types: dict[str, t.DataType] = {}
         self._slots = InterruptibleLock(threading.Semaphore(_MAX_CONCURRENT_QUERIES))
         self._storing: set[Step] = set()
+        _OPEN_ENGINES[self.folder] = self
 
     @property
     def database(self) -> str:
@@ -101,6 +106,7 @@ class Engine:
 
     def close(self) -> None:
         """Deletes the temporary files."""
+        _OPEN_ENGINES.pop(self.folder, None)
         self.stored_files.delete_unused(is_closing=True)
         shutil.rmtree(self.folder, ignore_errors=True)
 
@@ -227,15 +233,21 @@ class Engine:
         return replace(rows, settings=DEFAULT_SETTINGS)
 
     def report_change(self, *locations: str) -> None:
-        """Renews the caches that read paths, or tables that are given as `table://database.name`."""
+        """Renews the caches of all sessions that read paths, or tables that are given as `table://database.name`."""
+        engines = [engine for reference in _OPEN_ENGINES.valuerefs() if (engine := reference())]
+        has_caches = any(engine.cache.persisted for engine in engines)
         # A table can be read by its name and written by its path, or the other way around.
         changed = set(locations)
         is_affected = match_locations(locations)
-        for name, table in (self.list_tables() if self.cache.persisted else {}).items():
+        for name, table in (self.list_tables() if has_caches else {}).items():
             aliases = (f"table://{name}", table["location"])
             if table["type"] != "VIEW" and any(map(is_affected, aliases)):
                 changed.update(aliases)
         self.cache.invalidate(changed)
+        for other in engines:
+            if other.cache is not self.cache and other.cache.persisted and other.cluster is self.cluster:
+                shares_names = other._find_warehouse() == self._find_warehouse()
+                other.cache.invalidate([path for path in changed if shares_names or not path.startswith(ALL_TABLES)])
 
     def write(self, statement: str, frame: Frame, output: dict[str, Any]) -> Run | None:
         """Runs a job with a `write` section. Returns `None` if it has neither rows nor a mode, and writes nothing."""
