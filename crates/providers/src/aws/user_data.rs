@@ -56,9 +56,11 @@ fn format_script(
         ("SHEAF_STORES", Value::Array(stores).to_string()),
         ("AWS_DEFAULT_REGION", settings.region.clone()),
     ]);
-    // These are read by the spot watcher, by Sheaf and by the AWS CLI.
-    for name in ["SHEAF_METADATA_URL", "AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT"] {
-        variables.push((name, settings.metadata_url.as_deref().unwrap_or(DEFAULT_METADATA_URL).to_owned()));
+    // These are read by the spot watcher, by Sheaf and by the AWS CLI, whose older versions need the slash.
+    let metadata_url = settings.metadata_url.as_deref().unwrap_or(DEFAULT_METADATA_URL).trim_end_matches('/');
+    for (name, suffix) in [("SHEAF_METADATA_URL", ""), ("AWS_METADATA_ENDPOINT", ""), ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "/")]
+    {
+        variables.push((name, format!("{metadata_url}{suffix}")));
     }
     variables.extend(settings.endpoint.clone().map(|endpoint| ("AWS_ENDPOINT_URL", endpoint)));
     variables.extend(settings.connections_parameter.clone().map(|name| ("connections_parameter", name)));
