@@ -68,9 +68,7 @@ pub trait WorkerProvider: Debug + Send + Sync {
     ///
     /// It is called periodically until the worker joins, and before a failed launch is terminated. If there was no output
     /// by then, it is called a few more times afterwards.
-    async fn diagnose(&self, _launch_id: &str) -> Result<MachineDiagnosis, ProviderError> {
-        Ok(MachineDiagnosis::default())
-    }
+    async fn diagnose(&self, launch_id: &str) -> Result<MachineDiagnosis, ProviderError>;
 
     /// Terminates the machine of a launch, if there is one.
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError>;
