@@ -104,6 +104,7 @@ impl FleetManager {
         self.context.events.send(LoopInput::TakeLoad(reply));
         // The event loop ends with the term.
         let Ok(load) = load.await else { return };
+        self.context.fleet.lock().lacks_workers = load.workers.is_empty();
         let now = now();
         let mut workloads = self.workloads.collect(&self.context, &load, now);
         let launched = self.autoscaler.as_ref().map(FleetAutoscaler::list_machines).unwrap_or_default();

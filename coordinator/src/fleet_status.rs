@@ -91,6 +91,8 @@ pub struct FleetStatus {
     pub unsuitable_jobs: BTreeSet<JobId>,
     /// The names of the workers that operators have drained since the last sample.
     pub drained_workers: Vec<String>,
+    /// Whether no worker was connected at the last sample.
+    pub lacks_workers: bool,
     pub samples: VecDeque<v1::LoadSample>,
     pub departures: VecDeque<v1::WorkerDeparture>,
     /// The reservations that were made or held since the last sample.

@@ -85,9 +85,12 @@ pub async fn describe_wait(context: &CoordinatorContext, job: &JobId) -> Result<
     let (reply, reason) = oneshot::channel();
     context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
     let is_held = context.fleet.lock().held_jobs.contains_key(job);
+    let lacks_workers = context.fleet.lock().lacks_workers;
     let lack_of_workers = match reason.await? {
         Some(reason @ (WaitReason::NoWorkers { .. } | WaitReason::NoCapableWorker(_))) => reason.to_string(),
         None if is_held || context.query_registry.is_waiting_for_worker(job) => "waiting for a worker".to_owned(),
+        // The scheduler does not know of a query that has lost its last worker.
+        None if lacks_workers => return Ok(context.fleet.describe_wait()),
         other => return Ok(other.map(|reason| reason.to_string())),
     };
     if context.fleet.lock().unsuitable_jobs.contains(job) {
