@@ -54,7 +54,7 @@ CONDA_PACKAGES = {
     "iceberg": "seaweedfs=4.18",
     "kubernetes": "kubernetes-server=1.34 kubernetes-client=1.34 etcd",
     # PyPI's PyTorch depends on several gigabytes of CUDA libraries.
-    "lightning": f"pytorch-cpu={TORCH_VERSION}",
+    "lightning": f"pytorch-cpu={TORCH_VERSION} torchvision=*=cpu*",
 }
 IMPORT_NAMES = {
     "grpcio-status": "grpc_status",

@@ -146,9 +146,6 @@ class TorchHandlers(unittest.TestCase):
                 client.step([range(32)])
 
     def test_lightning_code_that_would_be_ignored_or_differ_between_workers_is_rejected(self):
-        def count_steps(self, batch):
-            self.steps = getattr(self, "steps", 0) + 1
-
         def create_two(self):
             return [torch.optim.SGD(layer.parameters()) for layer in self.net[::2]]
 
@@ -157,13 +154,11 @@ class TorchHandlers(unittest.TestCase):
 
         for index, (members, message) in enumerate(
             [
-                ({"on_train_epoch_end": print, "train_dataloader": print}, "on_train_epoch_end, train_dataloader"),
-                ({"test_step": print, "predict_step": print}, "predict_step, test_step"),
+                ({"training_epoch_end": print}, "on_train_epoch_end"),
                 ({"automatic_optimization": False}, "automatic_optimization"),
                 ({"configure_optimizers": create_two}, "one optimizer"),
                 ({"configure_optimizers": lambda self: self.trainer.datamodule}, "trainer.datamodule"),
-                ({"training_step": count_steps}, "changed the attribute `steps`"),
-                ({"training_step": lambda self, batch: None}, "must return the mean loss"),
+                ({"training_step": lambda self, batch: self(batch[0])}, "must return the mean loss"),
                 ({"compute_loss": broadcast}, "Using a target size"),
             ]
         ):

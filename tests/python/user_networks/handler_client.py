@@ -12,11 +12,14 @@ from sheaf_runner.protocol import Request
 SEED = 5
 ROWS = 96
 POSITION = {"current_epoch": 0, "global_step": 0, "num_training_batches": 3, "estimated_stepping_batches": 6}
+OPTIONS = {"max_epochs": None, "max_steps": None, "block": None, "drop_last": False, "monitor": None}
 SGD = {"method": "sgd", "learning_rate": 0.1, "momentum": 0, "weight_decay": 0, "max_grad_norm": None}
 
 
 class HandlerClient:
     """Has random rows with 64 numeric features. With `raw` columns, there is also a categorical feature."""
+
+    options, batch_size, block_rows = OPTIONS, 48, 48
 
     def __init__(
         self,
@@ -28,6 +31,7 @@ class HandlerClient:
         device="cpu",
         labels=None,
         is_weighted=True,
+        definition=None,
         **arguments,
     ):
         random = np.random.default_rng(1)
@@ -53,6 +57,7 @@ class HandlerClient:
             "task": task,
             "seed": SEED,
             "files": list(map(str, bundles)),
+            **(definition or {}),
         }
         schema = {"features": features, "classes": labels.get("classes", ["a", "b", "c"])}
         self.description = json.dumps({"definition": definition, "schema": schema}).encode()
@@ -75,7 +80,7 @@ class HandlerClient:
             return list(map(memoryview, self.updates[index]))
         return [memoryview(self.snapshot[index] if kind == "read_snapshot" else file[1001 * index :][:1001])]
 
-    def call(self, handler, blocks, seed=0, file=None):
+    def call(self, handler, blocks, seed=0, file=None, split="validation", records=None):
         rows = [row for block in blocks for row in block]
         labels = np.stack([self.target, self.weight], 1)[[] if handler == "predict" else rows]
         payloads = [self.description, self.features[rows].tobytes(), self.codes[rows].tobytes(), labels.tobytes()]
@@ -86,7 +91,12 @@ class HandlerClient:
         request = Request(
             {
                 "blocks": [[len(block), seed] for block in blocks],
-                "block_rows": 48,
+                "block_rows": 48 if file else self.block_rows,
+                "batch_size": self.batch_size,
+                "options": self.options,
+                "conventions": self.layout.get("conventions"),
+                "split": split,
+                "first_block": 0,
                 "fingerprint": self.fingerprint,
                 "position": self.position,
                 "gradient": self.layout.get("gradient"),
@@ -94,7 +104,7 @@ class HandlerClient:
                 "log": [self.snapshot_step, len(self.updates)],
                 "output_columns": self.layout.get("output_columns"),
             },
-            list(map(memoryview, payloads)),
+            list(map(memoryview, payloads if records is None else [self.description, records])),
             self.bundles,
             device=self.device,
             call_host=lambda *message: self.answer(file, *message),
@@ -107,9 +117,13 @@ class HandlerClient:
         """Logs a step, by default of gradient descent with a learning rate of 0.1, and returns the mean loss."""
         reply = self.call("compute_gradients", blocks, seed)
         loss, weight = reply.result
-        settings = SGD | settings | {"position": self.position, "weight": weight, "rows": sum(map(len, blocks))}
-        self.updates.append([json.dumps(settings).encode(), *(chunk.tobytes() for chunk in reply.payloads)])
-        return loss / weight
+        settings = (
+            SGD
+            | settings
+            | {"kind": "step", "position": self.position, "weight": weight, "rows": sum(map(len, blocks))}
+        )
+        self.updates.append([json.dumps(settings).encode(), *map(bytes, reply.payloads)])
+        return loss / (weight or 1)
 
     def take_snapshot(self):
         self.call("write_snapshot", [])

@@ -30,8 +30,10 @@ folder = Path(sys.argv[1])
 for name in sys.argv[2:]:
     train = json.loads((folder / f"{name}.json").read_text())
     rows = collections.defaultdict(dict)
-    # The first two blocks are those of the determinism check.
-    for step, x, y in map(json.loads, (folder / f"{name}.log").read_text().splitlines()[2:]):
+    blocks = list(map(json.loads, (folder / f"{name}.log").read_text().splitlines()))
+    # The trials before the training end with a call of `validation_step`.
+    start = max(index for index, block in enumerate(blocks) if block[0] == "trial") + 1
+    for step, x, y in blocks[start:]:
         rows[step].update(zip(map(tuple, x), y, strict=True))
     batches = {step: (torch.tensor(list(found)), torch.tensor(list(found.values()))) for step, found in rows.items()}
     assert len(batches[0][1]) == train["batch_size"]

@@ -23,8 +23,8 @@ names = [name for name in rows if name.startswith("x")]
 row_of = {features: row for row, features in enumerate(zip(*(rows[name] for name in names), strict=True))}
 features, target, weight = torch.tensor(list(row_of)), torch.tensor(rows["y"]), torch.tensor(rows["w"])
 
-# The first two blocks are those of the determinism check.
-blocks = map(json.loads, (folder / f"{method}.log").read_text().splitlines()[2:])
+# The first five blocks are those of the checks of splitting and determinism.
+blocks = map(json.loads, (folder / f"{method}.log").read_text().splitlines()[5:])
 steps = itertools.groupby(blocks, key=lambda block: block[0])
 batches = [[row_of[tuple(row)] for _, block in step for row in block] for _, step in steps]
 assert sorted(itertools.chain(*batches)) == sorted([*row_of.values()] * 2), "two epochs must use each row twice"

@@ -46,8 +46,7 @@ class Recipe(lightning.LightningModule):
 
     def validation_step(self, batch, batch_idx):
         # Before the first step, Sheaf tries this method on training rows.
-        if self.global_step:
-            self.write("validation", *batch)
+        self.write("validation" if self.global_step else "trial", *batch)
         self.log("val_loss", self.compute_loss(*batch))
 
 

@@ -65,6 +65,8 @@ class KerasAdapter(NetworkAdapter):
         for name in self.select_frozen(layers, "/"):
             layers[name].trainable = False
         self.parameters = self.model.trainable_weights
+        trainable = [layer for layer in layers.values() if layer.trainable]
+        self.normalizes_batches = any(isinstance(layer, keras.layers.BatchNormalization) for layer in trainable)
         for variable in self.parameters:
             if variable.dtype != "float32" or variable.constraint:
                 raise UserError(f"the trainable weight `{variable.path}` must be float32 and have no constraint")
@@ -118,7 +120,7 @@ class KerasAdapter(NetworkAdapter):
         arrays = [gradient.numpy().ravel() for gradient in gradients]
         return float(loss), float(weight), [array if len(array) else None for array in arrays]
 
-    def evaluate(self, batch: Batch) -> tuple[float, float]:
+    def evaluate(self, batch: Batch, split: str) -> tuple[float, float]:
         loss, weight = self.loss_graph(_convert(batch))
         return float(loss), float(weight)
 

@@ -22,11 +22,22 @@ from .protocol import UserError, load_object
 INVALID_LOSS = "`loss` must return one loss per row, or the pair (sum of the losses, sum of their weights), not a mean"
 
 
+class ChangedParametersError(UserError):
+    """A step has changed parameters. A new replica can carry the changes of those in `carriable`."""
+
+    def __init__(self, names: list[str], can_carry: bool) -> None:
+        super().__init__(
+            f"the module changed the parameters {abbreviate(names)}, which other workers would not see; "
+            "update or freeze them in `on_train_batch_end`, and do not use `max_norm` in an embedding"
+        )
+        self.carriable = names if can_carry else []
+
+
 class ReplicaOptimizer(ABC):
-    """An optimizer whose steps depend only on the network, the gradients and what `save` returns."""
+    """Applies the updates of the log. They depend only on the network, their content and what `save` returns."""
 
     @abstractmethod
-    def step(self, gradients: list[Any], settings: dict[str, Any]) -> None:
+    def step(self, gradients: list[Any], settings: dict[str, Any], records: Any = b"") -> None:
         """Applies and consumes the mean gradients of a batch. `settings` has the fields of `UpdateSettings`."""
 
     @abstractmethod
@@ -34,12 +45,8 @@ class ReplicaOptimizer(ABC):
         """Returns the plain values of the state, and its tensors. Equal states give equal bytes."""
 
     @abstractmethod
-    def reset(self, state: str) -> None:
-        """Takes the plain values of a saved state, and drops all tensors."""
-
-    @abstractmethod
-    def load_tensor(self, name: str, tensor: StoredTensor) -> None:
-        """Takes a tensor of a saved state."""
+    def load(self, state: str, tensors: Iterable[tuple[str, StoredTensor]]) -> None:
+        """Takes a later state. To save memory, it drops its own tensors before it reads the new ones."""
 
 
 class NetworkAdapter(ABC):
@@ -58,6 +65,17 @@ class NetworkAdapter(ABC):
         self.has_steps: bool = description["has_steps"]
         """Whether the module has `training_step`, which changes what `forward` receives. A stored model records it."""
         self.has_optimizer = False
+        self.options: dict[str, Any] = description["options"]
+        """The fields of `StepOptions`."""
+        self.conventions: dict[str, Any] = description["conventions"]
+        """What trying the network has revealed. All replicas and the stored model receive it."""
+        self.hooked_splits: list[str] = []
+        self.normalizes_batches = False
+        self.can_score = True
+        self.records: list[bytes] = []
+        """The records of the blocks of the current call."""
+        self.block_index = 0
+        """The position of an evaluated block in its shard."""
         self.warnings: list[str] = []
         self.output_columns: Any = None
         """The types by name that a module of the task `custom` declares, if it does."""
@@ -89,8 +107,35 @@ class NetworkAdapter(ABC):
         """Tells the network its epoch and step."""
 
     def create_optimizer(self) -> ReplicaOptimizer | None:
-        """Returns the network's own optimizer, if `has_optimizer` is set."""
+        """Returns the replacement of the built-in optimizer, if there is one."""
         return None
+
+    def find_coupling(self, batch: Batch) -> str | None:
+        """Returns the way in which the rows of a training batch affect each other, if they do."""
+        return "the network uses batch normalization" if self.normalizes_batches else None
+
+    def plan_scoring(self, batch: Batch) -> bool:
+        """Finds out how the network predicts, and returns whether it must score one row at a time."""
+        return any(values.dtype == object for values in self.decoder.select_inputs(batch).values())
+
+    def compare_records(self, first: bytes, second: bytes) -> None:  # noqa: B027
+        """Receives the records of two runs of the same block."""
+
+    def start_stage(self, stage: str) -> bool:
+        """Runs the hooks before `validation`, `export` or `test`, and returns whether there were any."""
+        return False
+
+    def describe_model(self) -> dict[str, str]:
+        """Returns the metadata that `write_state` needs."""
+        return {}
+
+    def summarize(self, split: str) -> dict[str, Any]:
+        """Returns the fields of `HookSummary` after the end of an epoch or of the test."""
+        raise NotImplementedError
+
+    def name_buffer(self, offset: int) -> str:
+        """Returns the name of the buffer at an offset of `read_buffers`."""
+        return f"at offset {offset}"
 
     def predict_outputs(self, batch: Batch) -> Any:
         """For the task `custom`, returns the outputs in evaluation mode, with arrays in place of tensors."""
@@ -148,9 +193,11 @@ class NetworkAdapter(ABC):
                 "give the last layer `schema.outputs` units"
             )
 
-    def sum_parameters(self) -> dict[str, int]:
-        """Returns a checksum of each parameter that only the optimizer may change."""
-        return {}
+    def check_parameters(self) -> None:  # noqa: B027
+        """Rejects a change of the parameters since the last update."""
+
+    def accept_parameters(self) -> None:  # noqa: B027
+        """Notes that an update has changed the parameters."""
 
     @abstractmethod
     def find_embeddings(self) -> dict[int, bool]:
@@ -185,7 +232,7 @@ class NetworkAdapter(ABC):
         """Returns the sums of loss and weight in training mode, and each gradient as in `network_gradients`."""
 
     @abstractmethod
-    def evaluate(self, batch: Batch) -> tuple[float, float]:
+    def evaluate(self, batch: Batch, split: str) -> tuple[float, float]:
         """Returns the sums of loss and weight in evaluation mode."""
 
     @abstractmethod

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from .network_adapter import NetworkAdapter, abbreviate
+from .network_adapter import NetworkAdapter
 from .network_replica import Replica, read_chunks
 from .network_safetensors import read_file
 from .protocol import Request, UserError
@@ -25,37 +25,26 @@ replicas: dict[str, Replica] = {}
 
 
 @contextlib.contextmanager
-def open_replica(request: Request) -> Iterator[Replica]:
+def open_replica(request: Request, stage: str = "train") -> Iterator[Replica]:
     """Provides the network of a training stage, with the weights that the request names."""
     arguments = request.arguments
     is_first_call = arguments["fingerprint"] is None
     replica = replicas.pop(arguments["key"], None)
-    # After a failure, the training can return to an earlier step. Before the first snapshot, that takes a new network.
-    snapshot, end = arguments["log"] or (0, 0 if is_first_call else np.inf)
-    if replica is None or (snapshot == 0 and replica.step > end):
+    # After a failure, the training can return to an earlier step, which takes a new network.
+    _, end = arguments["log"] or (0, np.inf)
+    if replica is None or is_first_call or not replica.can_reach(end, stage):
         del replica
-        replica = Replica(construct(bytes(request.payloads[0]).decode(), request))
+        replica = Replica(construct(request))
         replica.fingerprint = _take_fingerprint(replica.network)
     if not is_first_call:
         _check_fingerprint(replica.fingerprint, arguments["fingerprint"])
         (replica.follow_log if arguments["log"] else replica.load_weights)(request)
-    replica.network.write_buffers(replica.buffers)
-    with guard_parameters(replica.network):
-        replica.network.set_position(arguments["position"])
-        yield replica
+    replica.network.set_position(arguments["position"])
+    replica.start_stage(stage)
+    replica.network.records = []
+    yield replica
+    replica.network.check_parameters()
     replicas[arguments["key"]] = replica
-
-
-@contextlib.contextmanager
-def guard_parameters(network: NetworkAdapter) -> Iterator[None]:
-    """Rejects a change of the parameters outside an optimizer step."""
-    checksums = network.sum_parameters()
-    yield
-    if written := [name for name, checksum in network.sum_parameters().items() if checksum != checksums.get(name)]:
-        raise UserError(
-            f"the module changed the parameters {abbreviate(written)}, which other workers would not see; "
-            "update a moving average in `on_train_batch_end`, and do not use `max_norm` in an embedding"
-        )
 
 
 def find_trained(request: Request) -> Replica:
@@ -63,20 +52,33 @@ def find_trained(request: Request) -> Replica:
     replica = replicas.pop(request.arguments["key"], None)
     if replica is None:
         tensors, metadata = read_file(read_chunks(request, "read_weights"))
-        network = construct(
-            metadata["sheaf"], request, json.loads(metadata.get("schema", "{}")), "interface" in metadata
-        )
+        network = construct(request, metadata)
         network.write_state(tensors)
-        if "position" in metadata:
-            network.set_position(json.loads(metadata["position"]))
         replica = Replica(network)
     return replicas.setdefault(request.arguments["key"], replica)
 
 
-def construct(text: str, request: Request, trained_schema: object = None, has_steps: bool = False) -> NetworkAdapter:
-    """Makes room for the network that `text` describes, and constructs it."""
-    _make_room(is_trained=trained_schema is not None)
-    description = json.loads(text) | {"trained_schema": trained_schema, "has_steps": has_steps}
+def construct(request: Request, metadata: dict[str, str] | None = None) -> NetworkAdapter:
+    """Makes room for the network of a training or, with its metadata, of a stored model, and constructs it."""
+    _make_room(is_trained=metadata is not None)
+    if metadata is None:
+        arguments = request.arguments
+        description = json.loads(bytes(request.payloads[0])) | {
+            "trained_schema": None,
+            "has_steps": False,
+            "position": arguments["position"],
+            "options": arguments["options"] or {},
+            "conventions": json.loads(arguments["conventions"] or "{}"),
+            "is_local": bool(arguments["position"]) and not arguments["log"],
+        }
+    else:
+        description = json.loads(metadata["sheaf"]) | {
+            "trained_schema": json.loads(metadata.get("schema", "{}")),
+            "has_steps": "interface" in metadata,
+            "attributes": metadata.get("attributes"),
+            "is_local": False,
+            **{key: json.loads(metadata.get(key, "{}")) for key in ("position", "options", "conventions")},
+        }
     pretrained = next(iter(request.bundles), None)
     # An environment needs only the framework that it uses.
     if description["definition"]["framework"] == "torch":

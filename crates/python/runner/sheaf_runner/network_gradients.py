@@ -142,6 +142,13 @@ class GradientCodec:
             position = end
 
 
+def split_records(chunk: memoryview) -> tuple[memoryview, memoryview]:
+    """Returns the runs of a chunk, and the records after them."""
+    count = int.from_bytes(chunk[:4], "little")
+    end = 4 * (1 + 2 * count + int(np.frombuffer(chunk, np.uint32, 1 + 2 * count)[2::2].sum()))
+    return chunk[:end], chunk[end:]
+
+
 def _cut_runs(gradient: Any, base: int, start: int, end: int) -> tuple[Any, Any]:
     """Returns the runs and values between two offsets, of a tensor that begins at `base`. A row is never cut."""
     if not isinstance(gradient, SparseRows):

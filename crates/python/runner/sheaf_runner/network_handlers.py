@@ -7,13 +7,14 @@ and each block sets their buffers and seeds, so no reply depends on earlier call
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import numpy as np
 
+from .network_adapter import ChangedParametersError
 from .network_batches import Batch, take_rows
-from .network_cache import construct, find_trained, guard_parameters, hash_arrays, open_replica
+from .network_cache import construct, find_trained, hash_arrays, open_replica
 from .network_gradients import SparseRows, add_gradients, halve, to_dense
 from .network_outputs import check_rows_are_independent, declare_columns, encode_columns, predict_columns
 from .network_replica import Replica
@@ -25,15 +26,28 @@ _MAX_STATE_BYTES = 2040 << 20
 _FRAMEWORK_BYTES = 500_000_000
 _LARGE_PARAMETERS = 30_000_000
 """The size from which the job's log states the memory that a worker needs."""
+_MAX_WHOLE_BATCH = 4096
+"""The largest batch that becomes one block by default. It is also the largest default batch."""
 
 
 def measure(request: Request) -> Reply:
     """Returns the number of trainable values, and the memory that one thread of a worker needs."""
-    return Reply(_estimate_memory(Replica(construct(bytes(request.payloads[0]).decode(), request))))
+    return Reply(_estimate_memory(Replica(construct(request))))
 
 
 def initialize(request: Request) -> Reply:
-    """Tries the network on one block. Returns its layout, warnings and, for local SGD, its initial values."""
+    """Tries the network on some rows. Returns its layout, warnings and, for local SGD, its initial values."""
+    try:
+        return _try_network(request)
+    except ChangedParametersError as error:
+        if not error.carriable:
+            raise
+        # Only these parameters get the copies from which a block's changes are rolled back.
+        request.arguments["conventions"] = json.dumps({"written": error.carriable})
+    return _try_network(request)
+
+
+def _try_network(request: Request) -> Reply:
     with open_replica(request) as replica:
         network = replica.network
         if not network.parameters:
@@ -43,15 +57,25 @@ def initialize(request: Request) -> Reply:
             print(
                 f"the module has {count:,} trainable parameters; a worker needs about {size / 2**30:.1f} GiB per thread"
             )
-        layout: dict[str, Any] = {"gradient": _plan_gradient(replica, request), "output_columns": []}
+        rows = _decode_rows(replica, request)
+        block_rows = _plan_blocks(replica, request, rows)
+        batch = _take_block(replica, rows, block_rows or request.arguments["block_rows"])
+        layout: dict[str, Any] = {"whole_block_rows": block_rows, "output_columns": []}
+
         # A loss may accept an output that cannot be scored, which should not be found only after training.
-        [batch] = _iterate_blocks(replica, request)
+        layout["gradient"] = _plan_gradient(replica, batch)
+        if replica.start_stage("validation"):
+            replica.stage = "spent"
+        layout["has_ragged_inputs"] = network.plan_scoring(batch)
         inputs = network.decoder.select_inputs(batch)
         if network.schema.task == "custom":
             network.sum_metrics(batch)
-            layout["output_columns"] = declare_columns(network, inputs)
-        layout["has_ragged_inputs"] = any(values.dtype == object for values in inputs.values())
-        check_rows_are_independent(network, inputs, layout["output_columns"], layout["has_ragged_inputs"])
+            layout["output_columns"] = (
+                declare_columns(network, inputs) if network.can_score else [("prediction", "float32")]
+            )
+        if network.can_score:
+            check_rows_are_independent(network, inputs, layout["output_columns"], layout["has_ragged_inputs"])
+    layout |= {"hooked_splits": network.hooked_splits, "conventions": json.dumps(network.conventions)}
     tensors = zip(network.sizes, network.parameters, strict=True)
     layout["parameters"] = [(size, len(tensor.shape) > 1) for size, tensor in tensors]
     layout |= {"fingerprint": replica.fingerprint, "has_optimizer": network.has_optimizer}
@@ -62,17 +86,18 @@ def initialize(request: Request) -> Reply:
 
 
 def compute_gradients(request: Request) -> Reply:
-    """Returns the sums of loss and weight, and the chunks of the summed gradient."""
+    """Returns the sums of loss and weight, and the chunks of the summed gradient, which end with the records."""
     with open_replica(request) as replica:
-        total, sums = _sum_gradients(replica, request)
+        total, sums = _sum_gradients(replica, _iterate_blocks(replica, request))
     layout = request.arguments["gradient"]
-    return Reply(total, list(replica.create_codec(layout["tables"]).encode(sums, layout["chunk_ends"])))
+    *chunks, last = replica.create_codec(layout["tables"]).encode(sums, layout["chunk_ends"])
+    return Reply(total, [*chunks, b"".join([last, *replica.network.records])])
 
 
 def compute_dense_gradients(request: Request) -> Reply:
     """For local SGD, returns the sums of loss and weight, of each gradient, and of the buffers' changes."""
     with open_replica(request) as replica:
-        total, sums = _sum_gradients(replica, request)
+        total, sums = _sum_gradients(replica, _iterate_blocks(replica, request))
     dense = [b"" if gradient is None else gradient for gradient in map(to_dense, sums, replica.network.sizes)]
     return Reply(total, [*dense, sums[-1]])
 
@@ -85,23 +110,37 @@ def write_snapshot(request: Request) -> Reply:
 
 
 def evaluate(request: Request) -> Reply:
-    """Returns the sums of loss and weight of validation rows."""
-    total = np.zeros(2)
-    with open_replica(request) as replica:
-        for batch in _iterate_blocks(replica, request):
-            total += replica.network.evaluate(batch)
-    return Reply(_check_loss(total))
+    """Returns the sums of loss and weight of validation or test rows, and their records."""
+    total, split = np.zeros(2), request.arguments["split"]
+    with open_replica(request, split) as replica:
+        for index, batch in enumerate(_iterate_blocks(replica, request), request.arguments["first_block"]):
+            replica.network.block_index = index
+            total += replica.network.evaluate(batch, split)
+        replica.network.block_index = 0
+    return Reply(_check_loss(total), replica.network.records)
+
+
+def summarize(request: Request) -> Reply:
+    """Ends an epoch or the test with the records of all blocks. Returns a `HookSummary`, and the epoch's update."""
+    arguments, is_test = request.arguments, request.arguments["split"] == "test"
+    chunk = bytes(4) + request.payloads[1]
+    with open_replica(request, "test" if is_test else "train") as replica:
+        settings = {"kind": "test_end" if is_test else "epoch_end", "position": arguments["position"]}
+        replica.apply(arguments["gradient"], settings, iter([memoryview(chunk)]))
+        if is_test or not arguments["log"]:
+            replica.stage = "spent"
+    return Reply(replica.network.summarize(arguments["split"]), [] if replica.stage == "spent" else [chunk])
 
 
 def export(request: Request) -> Reply:
     """Returns the parts of a safetensors file with all weights, and with the description that `predict` needs."""
-    with open_replica(request) as replica:
+    with open_replica(request, "export") as replica:
         network = replica.network
+        network.write_buffers(replica.buffers)
     if not all(np.isfinite(network.read_parameter(index)).all() for index in range(len(network.sizes))):
         raise UserError("training diverged (a weight is not finite); decrease `learning_rate`")
     metadata = {"sheaf": bytes(request.payloads[0]).decode(), "schema": json.dumps(vars(network.schema))}
-    metadata |= {"interface": "lightning"} if network.has_steps else {}
-    metadata |= {"position": json.dumps(request.arguments["position"])} if network.schema.task == "custom" else {}
+    metadata |= network.describe_model()
     return Reply(payloads=write_file(network.read_state(), metadata))
 
 
@@ -155,10 +194,48 @@ def _estimate_memory(replica: Replica) -> dict[str, int]:
     return {"parameters": count, "bytes_per_thread": _FRAMEWORK_BYTES + state + 24 * (count + len(replica.buffers))}
 
 
-def _plan_gradient(replica: Replica, request: Request) -> dict[str, Any]:
+def _take_block(replica: Replica, batch: Batch, rows: int) -> Batch:
+    """Returns the first rows. With `drop_last`, the module may rely on their number, so they are repeated."""
+    count = len(batch["features"])
+    return take_rows(batch, np.arange(rows if replica.network.options["drop_last"] else min(rows, count)) % count)
+
+
+def _plan_blocks(replica: Replica, request: Request, batch: Batch) -> int | None:
+    """Returns the size of the blocks if it matters, so that they must not be cut."""
+    network, arguments = replica.network, request.arguments
+    batch_size: int = arguments["batch_size"]
+    block_rows: int = arguments["block_rows"]
+    if block_rows == batch_size:
+        return block_rows
+    can_grow = not network.options["block"] and arguments["log"] and batch_size <= _MAX_WHOLE_BATCH
+    reason = network.find_coupling(_take_block(replica, batch, batch_size if can_grow else max(block_rows, 2)))
+    if reason is None:
+        network.conventions["is_split"] = True
+        return block_rows if network.options["block"] else None
+    if can_grow:
+        network.warnings.append(
+            f"each batch runs as one block on one core, because {reason}; set `block: {batch_size}` to confirm this, "
+            "or a smaller `block` to train in parallel as DistributedDataParallel does"
+        )
+        return batch_size
+    network.warnings.append(
+        f"blocks of {block_rows} rows give another model than whole batches, because {reason}; "
+        f"to keep batches whole, set `block: {batch_size}`" + ("" if arguments["log"] else " and remove `local_steps`")
+    )
+    return block_rows
+
+
+def _plan_gradient(replica: Replica, batch: Batch) -> dict[str, Any]:
     """Computes the gradient of a block twice, and returns the fields of `GradientLayout`."""
-    with guard_parameters(replica.network):
-        _, sums = _sum_gradients(replica, request)
+
+    def compute() -> list[Any]:
+        replica.network.seed(0)
+        sums = _sum_gradients(replica, [batch])[1]
+        replica.network.check_parameters()
+        replica.network.write_buffers(replica.buffers)
+        return sums
+
+    sums = compute()
     embeddings = replica.network.find_embeddings()
     sparse = [
         index
@@ -166,25 +243,28 @@ def _plan_gradient(replica: Replica, request: Request) -> dict[str, Any]:
         if isinstance(gradient, SparseRows) or (gradient is None and embeddings.get(index))
     ]
     codec = replica.create_codec(tables := sorted({*sparse, *embeddings}))
-    layout = codec.plan_chunks(sums) | {"tables": tables, "sparse": sparse}
+    layout: dict[str, Any] = codec.plan_chunks(sums) | {"tables": tables, "sparse": sparse}
     first = hash_arrays(codec.encode(sums, layout["chunk_ends"]))
-    if first != hash_arrays(codec.encode(_sum_gradients(replica, request)[1], layout["chunk_ends"])):
+    if first != hash_arrays(codec.encode(compute(), layout["chunk_ends"])):
         raise UserError(
             "the network gave different gradients for the same rows and seed; draw random numbers from the "
-            "framework's default generator, and keep state that changes in buffers"
+            "framework's default generator, and keep state that changes in the module"
         )
+    if replica.network.records:
+        replica.network.compare_records(*replica.network.records)
+        layout["bytes"] += len(replica.network.records[0])
     return layout
 
 
-def _sum_gradients(replica: Replica, request: Request) -> tuple[list[float], list[Any]]:
+def _sum_gradients(replica: Replica, blocks: Iterable[Batch]) -> tuple[list[float], list[Any]]:
     """Returns the sums of loss and weight, of each gradient, and of the buffers' changes times the number of rows."""
     network, buffers = replica.network, replica.buffers
     total, changes = np.zeros(2), np.zeros_like(buffers)
     sums: list[Any] = [None] * len(network.parameters)
-    for batch in _iterate_blocks(replica, request):
+    for batch in blocks:
         rows = len(batch["features"])
-        if rows == 1 < request.arguments["block_rows"]:
-            # The last shard can have a single row, which batch normalization rejects. Two copies count half each.
+        if rows == 1 and network.normalizes_batches:
+            # The last batch can have a single row, which batch normalization rejects. Two copies count half each.
             loss, weight, gradients = network.compute_gradients(take_rows(batch, [0, 0]))
             loss, weight, gradients = loss / 2, weight / 2, list(map(halve, gradients))
         else:
@@ -197,24 +277,38 @@ def _sum_gradients(replica: Replica, request: Request) -> tuple[list[float], lis
             # A constant buffer may hold infinities, as an attention mask does.
             updated = network.read_buffers()
             changes += rows * np.subtract(updated, buffers, out=np.zeros_like(buffers), where=updated != buffers)
-    return _check_loss(total), [*sums, changes]
+    checked = _check_loss(total)
+    for offset in np.flatnonzero(~np.isfinite(changes))[:1]:
+        raise UserError(
+            f"the buffer `{network.name_buffer(offset)}` changed to or from a value that is not finite, so it cannot "
+            "be averaged; keep it finite, or make it float64 and train without `local_steps`"
+        )
+    return checked, [*sums, changes]
 
 
 def _check_loss(total: Any) -> Any:
     if not np.isfinite(total).all():
-        raise UserError("the loss is not finite; decrease `learning_rate`, or add a `standardize` step")
+        raise UserError(
+            "the loss is not finite; decrease `learning_rate`, or add a `standardize` step; "
+            "if the loss leaves out rows, a larger `block` makes it less likely that none remains"
+        )
     if total[1] < 0:
         raise UserError("`loss` returned a negative sum of weights")
     return total.tolist()
 
 
-def _iterate_blocks(replica: Replica, request: Request) -> Iterator[Batch]:
-    """Yields the labeled rows of each block, after setting its seed and buffers."""
-    blocks, start = request.arguments["blocks"], 0
-    batch, missing = replica.network.decoder.decode(request.payloads[1:], sum(rows for rows, _ in blocks))
+def _decode_rows(replica: Replica, request: Request) -> Batch:
+    count = sum(rows for rows, _ in request.arguments["blocks"])
+    batch, missing = replica.network.decoder.decode(request.payloads[1:], count)
     for subject in missing:
         raise UserError(f"{subject} is missing or infinite in a row; add an `impute` step, or fill it in `prepare`")
-    for rows, seed in blocks:
+    return batch
+
+
+def _iterate_blocks(replica: Replica, request: Request) -> Iterator[Batch]:
+    """Yields the labeled rows of each block, after setting its seed and buffers."""
+    batch, start = _decode_rows(replica, request), 0
+    for rows, seed in request.arguments["blocks"]:
         replica.network.seed(seed)
         replica.network.write_buffers(replica.buffers)
         yield take_rows(batch, slice(start, start + rows))

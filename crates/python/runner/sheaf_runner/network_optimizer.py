@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections.abc import Iterable
 from typing import Any
 
 import numpy as np
@@ -30,7 +31,7 @@ class BuiltInOptimizer(ReplicaOptimizer):
         self.powers = [[1.0, 1.0] for _ in network.parameters]
         """Adam's decay rates to the power of each parameter's number of steps."""
 
-    def step(self, gradients: list[Any], settings: dict[str, Any]) -> None:
+    def step(self, gradients: list[Any], settings: dict[str, Any], records: Any = b"") -> None:
         if settings["weight"] <= 0:
             return
         limit = settings["max_grad_norm"]
@@ -72,12 +73,11 @@ class BuiltInOptimizer(ReplicaOptimizer):
     def save(self) -> tuple[str, dict[str, StoredTensor]]:
         return json.dumps(self.powers), {name: encode_vector(self.moments[name]) for name in sorted(self.moments)}
 
-    def reset(self, state: str) -> None:
+    def load(self, state: str, tensors: Iterable[tuple[str, StoredTensor]]) -> None:
         self.powers = json.loads(state)
         self.moments = {}
-
-    def load_tensor(self, name: str, tensor: StoredTensor) -> None:
-        self.moments[name] = np.frombuffer(tensor.data, np.float32).copy()
+        for name, tensor in tensors:
+            self.moments[name] = np.frombuffer(tensor.data, np.float32).copy()
 
 
 def _compute_adam_step(values: Any, first: Any, second: Any, rate: float, powers: list[float]) -> Any:

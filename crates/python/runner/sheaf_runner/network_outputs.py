@@ -116,9 +116,11 @@ def check_rows_are_independent(network: NetworkAdapter, batch: Batch, columns: C
     """Scores a block twice, the second time with half of its rows in other positions, and compares the outputs."""
 
     def predict(rows: Batch) -> Any:
+        if network.conventions.get("is_random"):
+            network.seed(0)
         return predict_columns(network, rows, columns) if columns else network.predict(rows).tolist()
 
-    if columns:
+    if columns or (is_ragged and network.definition.get("loader")):
         # Labels must match exactly, so the block gets a shape that scoring uses.
         batch = take_rows(batch, np.resize(np.arange(len(batch["features"])), 1 if is_ragged else _TILE_ROWS))
     count = len(batch["features"])
@@ -134,6 +136,7 @@ def check_rows_are_independent(network: NetworkAdapter, batch: Batch, columns: C
         raise UserError(
             "a row's prediction depends on chance or on the other rows of its batch; draw random numbers only if "
             "`self.training` is set, and check that recurrent and attention layers have `batch_first=True`"
+            + ("; a random `transform` needs an `eval_transform`" if network.definition.get("loader") else "")
         )
 
 

@@ -13,12 +13,13 @@ from typing import Any
 import numpy as np
 
 from .network_adapter import NetworkAdapter
-from .network_gradients import GradientCodec, to_dense
+from .network_gradients import GradientCodec, split_records, to_dense
 from .network_optimizer import BuiltInOptimizer
-from .network_safetensors import cut_into_chunks, encode_vector, read_file, write_file
+from .network_safetensors import StoredTensor, cut_into_chunks, encode_vector, read_file, write_file
 from .protocol import Request
 
 _SNAPSHOT_CHUNK_BYTES = 16 << 20
+_LAST_STAGES = ["export", "test"]
 
 
 def read_chunks(request: Request, message: str) -> Iterator[memoryview]:
@@ -38,6 +39,26 @@ class Replica:
         self.optimizer = network.create_optimizer() or BuiltInOptimizer(network)
         self.step = 0
         self.fingerprint: list[str] = []
+        self.stage = "train"
+        """The stage whose hooks have run since the last update, or `spent` if the replica has left the log."""
+
+    def can_reach(self, step: float, stage: str) -> bool:
+        """Returns whether a stage after some updates is still ahead. Hooks cannot be undone."""
+        if self.stage in _LAST_STAGES:
+            return step == self.step and stage in (self.stage, "test")
+        return self.stage != "spent" and self.step <= step
+
+    def start_stage(self, stage: str) -> bool:
+        """Runs the hooks that lead to a stage, and returns whether there were any."""
+        if stage in (self.stage, "train"):
+            return False
+        if stage == "test":
+            self.start_stage("export")
+        self.network.write_buffers(self.buffers)
+        has_hooks = self.network.start_stage(stage)
+        self.buffers = self.network.read_buffers()
+        self.stage = stage if has_hooks else self.stage
+        return has_hooks
 
     def create_codec(self, tables: list[int]) -> GradientCodec:
         """Returns the codec that sends the gradients of some parameters as rows."""
@@ -50,38 +71,53 @@ class Replica:
             self.network.write_parameter(index, values[:size])
             values = values[size:]
         self.buffers = values
+        self.network.accept_parameters()
         self.step += 1
 
     def follow_log(self, request: Request) -> None:
-        """Moves to the end of the request's log. Without a snapshot, the replica must not be ahead of it."""
+        """Moves forward to the end of the request's log."""
         snapshot, end = request.arguments["log"]
-        if not snapshot <= self.step <= end:
+        if self.step < snapshot:
             self._load_snapshot(request)
-            self.step = snapshot
+            self.step, self.stage = snapshot, "train"
+        counts = {"step": len(request.arguments["gradient"]["chunk_ends"]), "epoch_start": 0, "epoch_end": 1}
         while self.step < end:
-            payloads = request.call_host({"read_updates": self.step})
-            stride = 1 + len(request.arguments["gradient"]["chunk_ends"])
-            for start in range(0, len(payloads), stride):
-                self._apply(request, json.loads(bytes(payloads[start])), payloads[start + 1 : start + stride])
-                self.step += 1
+            payloads = iter(request.call_host({"read_updates": self.step}))
+            for header in payloads:
+                settings = json.loads(bytes(header))
+                inline = enumerate(itertools.islice(payloads, counts[settings["kind"]]))
+                chunks = (
+                    chunk or request.call_host({"read_gradient": [self.step, index]})[0] for index, chunk in inline
+                )
+                self.apply(request.arguments["gradient"], settings, chunks)
 
-    def _apply(self, request: Request, settings: dict[str, Any], inline: list[memoryview]) -> None:
-        layout = request.arguments["gradient"]
-        chunks = (
-            chunk or request.call_host({"read_gradient": [self.step, index]})[0] for index, chunk in enumerate(inline)
-        )
-        gradients = self.create_codec(layout["tables"]).decode(chunks, settings["weight"] or 1, settings["rows"])
-        if (changes := gradients.pop()) is not None:
-            self.buffers = self.buffers + changes
-        if not self.network.has_optimizer:
-            self.optimizer.step(gradients, settings)
-            return
-        for index in set(layout["tables"]) - set(layout["sparse"]):
-            gradients[index] = to_dense(gradients[index], self.network.sizes[index])
+    def apply(self, layout: dict[str, Any], settings: dict[str, Any], chunks: Iterator[memoryview]) -> None:
+        """Applies the next update."""
+        records = bytearray()
+
+        def take_records(chunk: memoryview) -> memoryview:
+            runs, rest = split_records(chunk)
+            records.extend(rest)
+            return runs
+
+        runs, gradients = map(take_records, chunks), []
+        if settings["kind"] == "step":
+            gradients = self.create_codec(layout["tables"]).decode(runs, settings["weight"] or 1, settings["rows"])
+            if (changes := gradients.pop()) is not None:
+                self.buffers = self.buffers + changes
+            for index in set(layout["tables"]) - set(layout["sparse"]) if self.network.has_optimizer else ():
+                gradients[index] = to_dense(gradients[index], self.network.sizes[index])
+        elif list(runs) and records and settings["kind"] == "epoch_end":
+            self.network.set_position(settings["position"])
+            self.start_stage("validation")
+
         # The hooks around the step can read and change the buffers.
-        self.network.write_buffers(self.buffers)
-        self.optimizer.step(gradients, settings)
-        self.buffers = self.network.read_buffers()
+        if self.network.hooked_splits:
+            self.network.write_buffers(self.buffers)
+        self.optimizer.step(gradients, settings, records)
+        if self.network.hooked_splits:
+            self.buffers = self.network.read_buffers()
+        self.step, self.stage = self.step + 1, "train"
 
     def write_snapshot(self, request: Request) -> None:
         """Stores everything that later steps depend on, as the chunks of a safetensors file."""
@@ -96,11 +132,15 @@ class Replica:
 
     def _load_snapshot(self, request: Request) -> None:
         tensors, metadata = read_file(read_chunks(request, "read_snapshot"))
-        self.optimizer.reset(metadata["optimizer"])
+        self.optimizer.load(metadata["optimizer"], self._take_weights(tensors))
+        self.network.accept_parameters()
+
+    def _take_weights(self, tensors: Iterator[tuple[str, StoredTensor]]) -> Iterator[tuple[str, StoredTensor]]:
+        """Sets the parameters and buffers of a snapshot, and yields its other tensors."""
         for key, tensor in tensors:
             kind, _, name = key.partition("/")
             if kind == "optimizer":
-                self.optimizer.load_tensor(name, tensor)
+                yield name, tensor
             elif kind == "parameter":
                 self.network.write_parameter(int(name), np.frombuffer(tensor.data, np.float32))
             else:

@@ -1,148 +1,197 @@
-"""The interface of a `LightningModule`: its hooks, its logged values and its view of the trainer.
+"""The interface of a `LightningModule`: its hooks, and its trainer.
 
-Lightning is never imported here, so a plain `torch.nn.Module` can have the same methods.
+Lightning is imported only by the user's code, so a plain `torch.nn.Module` can have the same methods.
 """
 
 from __future__ import annotations
 
+import functools
+import importlib
 import inspect
-import warnings
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+import logging
+import re
+from typing import Any
 
 import torch
 
-from .network_batches import Batch, BatchDecoder
 from .protocol import UserError
 
-_PACKAGES = ("lightning", "pytorch_lightning")
-OPTIMIZER_HOOKS = ("on_before_optimizer_step", "on_train_batch_end")
-_CALLED_HOOKS = {"training_step", "validation_step", "configure_optimizers", *OPTIMIZER_HOOKS}
+_LIGHTNING_CORE = re.compile(r"(lightning\.pytorch|pytorch_lightning)\.core\.")
+START_HOOKS = ("on_fit_start", "on_train_start", "on_train_epoch_start")
+_EPOCH_HOOKS = (
+    *("on_train_epoch_start", "on_train_epoch_end", "on_train_batch_end", "on_train_end", "on_fit_end"),
+    *(
+        f"on_{split}_{event}"
+        for split in ("validation", "test")
+        for event in ("start", "epoch_start", "epoch_end", "end")
+    ),
+)
+_TRANSFER_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
+_REQUIREMENTS = {
+    "configure_optimizers": (
+        *("on_before_zero_grad", "on_after_backward", "on_before_optimizer_step"),
+        *("configure_gradient_clipping", "optimizer_step", "lr_scheduler_step"),
+    ),
+    "training_step": ("validation_step", "test_step", "on_train_batch_start", *_TRANSFER_HOOKS),
+}
+_SKIPPED_HOOKS = {
+    "the job's tables provide the rows": (
+        "prepare_data",
+        *(f"{split}_dataloader" for split in ("train", "val", "test", "predict")),
+    ),
+    "it stores the module's state itself": ("on_save_checkpoint", "on_load_checkpoint", "teardown"),
+    "every step starts without gradients": ("optimizer_zero_grad",),
+    "it switches the mode itself": (
+        *(f"on_{split}_model_{mode}" for split in ("validation", "test") for mode in ("train", "zero_grad")),
+        "on_predict_model_eval",
+    ),
+    "rows are scored independently": tuple(
+        f"on_predict_{unit}{event}" for unit in ("", "epoch_", "batch_") for event in ("start", "end")
+    ),
+    "Lightning 2 does not either": ("training_step_end", "validation_step_end", "test_step_end", "test_epoch_end"),
+}
+_PASSIVE_CALLBACKS = re.compile("ModelCheckpoint|EarlyStopping|Monitor|ProgressBar|ModelSummary|Timer")
 
 
-class LoggedValue(NamedTuple):
-    """The arguments of a call of `self.log`."""
-
-    value: Any
-    options: dict[str, Any]
-
-
-class TrainerView:
-    """The attributes of Lightning's `Trainer` that describe the position in the training."""
-
-    def __init__(self, position: dict[str, Any]) -> None:
-        vars(self).update(position)
-        self.max_steps = position["estimated_stepping_batches"]
-        self.max_epochs = -(-self.max_steps // position["num_training_batches"])
-        self.batch_idx = position["global_step"] % position["num_training_batches"]
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        raise UserError(f"`trainer.{name}` is not supported; the trainer has only {', '.join(vars(self))}")
+def find_lightning(module: Any) -> Any:
+    """Returns the package whose `LightningModule` a module extends, if any."""
+    matches = (_LIGHTNING_CORE.match(kind.__module__) for kind in type(module).__mro__)
+    return next((importlib.import_module(match[1]) for match in matches if match), None)
 
 
-def _is_from_lightning(kind: type) -> bool:
-    return kind.__module__.partition(".")[0] in _PACKAGES
+@functools.cache
+def _is_overridden(kind: Any, name: str) -> bool:
+    return any(name in vars(base) for base in kind.__mro__ if not _LIGHTNING_CORE.match(base.__module__))
 
 
 def defines(module: Any, name: str) -> bool:
     """Returns whether the user's code, and not only Lightning's base class, defines a method."""
-    classes = type(module).__mro__
-    return name in vars(module) or any(name in vars(kind) for kind in classes if not _is_from_lightning(kind))
+    return (name in vars(module) or _is_overridden(module.__class__, name)) and callable(getattr(module, name))
 
 
-def check_hooks(module: Any, task: str) -> None:
-    """Rejects the hooks that Lightning would call and Sheaf does not."""
-    called = _CALLED_HOOKS | ({"predict_step"} if task == "custom" else set())
-    bases = [kind for kind in type(module).__mro__ if _is_from_lightning(kind)]
-    names = {name for kind in bases for name, value in vars(kind).items() if inspect.isfunction(value)}
-    names |= {"training_epoch_end", "validation_epoch_end"} if bases else set()
-    names -= {*dir(torch.nn.Module), *called, "freeze", "unfreeze"}
-    if rejected := sorted(name for name in names if not name.startswith("_") and defines(module, name)):
-        raise UserError(
-            f"Sheaf would not call the module's {', '.join(rejected)}; "
-            f"remove that code, or move it to the constructor, the job file, or one of {', '.join(sorted(called))}"
-            + ("; `predict_step` needs `task: custom`" if "predict_step" in rejected else "")
-        )
+def check_hooks(module: Any, task: str, is_local: bool) -> list[str]:
+    """Rejects the hooks that cannot work, and returns notes about those that are skipped."""
     if not getattr(module, "automatic_optimization", True):
         raise UserError("`automatic_optimization = False` is not supported; return the loss from `training_step`")
-    requirements = dict.fromkeys(OPTIMIZER_HOOKS, "configure_optimizers") | {"validation_step": "training_step"}
-    for hook, required in requirements.items():
-        if defines(module, hook) and not defines(module, required):
-            raise UserError(f"`{hook}` is called only if the module also defines `{required}`")
+    for hook, replacement in (("training_epoch_end", "train"), ("validation_epoch_end", "validation")):
+        if defines(module, hook) and find_lightning(module):
+            raise UserError(f"Lightning 2 has removed `{hook}`; use `on_{replacement}_epoch_end`")
     if task == "custom" and not defines(module, "training_step") and not hasattr(module, "loss"):
         raise UserError("`task: custom` has no default loss; define `training_step`, or `loss(self, output, batch)`")
+    for required, hooks in _REQUIREMENTS.items():
+        for hook in hooks:
+            if defines(module, hook) and not defines(module, required):
+                raise UserError(f"`{hook}` is called only if the module also defines `{required}`")
+    for hook in _EPOCH_HOOKS:
+        if is_local and defines(module, hook):
+            raise UserError(f"`{hook}` needs synchronous training; remove `local_steps`")
+
+    notes = []
+    skipped = _SKIPPED_HOOKS | {"Lightning 2 has removed it": ("training_epoch_end", "validation_epoch_end")}
+    for reason, names in skipped.items():
+        if found := [f"`{hook}`" for hook in names if defines(module, hook)]:
+            notes.append(f"Sheaf does not call {', '.join(found)}, because {reason}")
+    for callback in to_list(call_hook(module, "configure_callbacks")):
+        if not _PASSIVE_CALLBACKS.search(name := type(callback).__name__):
+            raise UserError(f"the callback {name} is not supported; move its code to the hooks of the module")
+        notes.append(f"Sheaf does not run the callback {name}; to keep the best epoch, set `early_stopping`")
+    return notes
+
+
+def to_list(value: Any) -> list[Any]:
+    """Returns the items of a result that can be nothing, one item or several."""
+    return list(value) if isinstance(value, (list, tuple)) else [] if value is None else [value]
+
+
+@functools.lru_cache(256)
+def _count_parameters(function: Any) -> int:
+    kinds = [parameter.kind for parameter in inspect.signature(function).parameters.values()]
+    variadic = inspect.Parameter.VAR_POSITIONAL
+    return 255 if variadic in kinds else sum(kind < variadic for kind in kinds)
 
 
 def call_hook(module: Any, name: str, *arguments: Any) -> Any:
-    """Calls a hook with the arguments that it accepts, and checks that it keeps no state in plain attributes."""
-
-    def read_attributes() -> dict[str, Any]:
-        return {key: repr(value) for key, value in vars(module).items() if isinstance(value, (int, float))}
-
+    """Calls a hook, if the module defines it, with as many arguments as it accepts."""
+    if not defines(module, name):
+        return None
     hook = getattr(module, name)
-    parameters = inspect.signature(hook).parameters.values()
-    takes_all = any(parameter.kind is parameter.VAR_POSITIONAL for parameter in parameters)
-    before = read_attributes()
-    result = hook(*(arguments if takes_all else arguments[: len(parameters)]))
-    if changed := [key for key, value in read_attributes().items() if before.get(key) != value]:
+    return hook(
+        *arguments[: _count_parameters(hook.__func__) - 1 if inspect.ismethod(hook) else _count_parameters(hook)]
+    )
+
+
+def set_up(module: Any) -> list[str]:
+    """Runs the hooks that may create layers, and returns warnings."""
+    notes = []
+    if defines(module, "setup") and (find_lightning(module) or "stage" in inspect.signature(module.setup).parameters):
+        try:
+            call_hook(module, "setup", "fit")
+        except (OSError, RuntimeError) as error:
+            # Such a module opens the files that `prepare_data` would have downloaded.
+            if not defines(module, "train_dataloader"):
+                raise
+            notes.append(f"`setup` was cut short by {error!r}; check that the rest of it only serves the data loaders")
+    if find_lightning(module) or defines(module, "training_step"):
+        call_hook(module, "configure_model")
+    return notes
+
+
+class TrainerView:
+    """The attributes of the `Trainer` that the job determines. They hide the properties of Lightning's class."""
+
+    current_epoch = global_step = num_training_batches = estimated_stepping_batches = batch_idx = 0
+    max_epochs = max_steps = global_rank = local_rank = 0
+    world_size = 1
+    is_global_zero = training = True
+    is_last_batch = should_stop = validating = testing = sanity_checking = False
+    gradient_clip_val: float | None = None
+    logged_values: dict[str, float]
+
+    def move_to(self, position: dict[str, Any], options: dict[str, Any]) -> None:
+        """Takes the fields of `TrainingPosition` and `StepOptions`."""
+        vars(self).update(position)
+        self.max_steps = options.get("max_steps") or self.estimated_stepping_batches
+        self.max_epochs = options.get("max_epochs") or -(-self.max_steps // self.num_training_batches)
+        self.gradient_clip_val = options.get("max_grad_norm")
+        self.batch_idx = self.global_step % self.num_training_batches
+        self.is_last_batch = self.batch_idx + 1 == self.num_training_batches
+
+    def enter(self, split: str) -> None:
+        """Sets the flags that name the running loop."""
+        self.training, self.validating, self.testing = (split == name for name in ("train", "validation", "test"))
+
+    @property
+    def callback_metrics(self) -> dict[str, Any]:
+        """The last logged value of each name."""
+        return {name: torch.tensor(value) for name, value in self.logged_values.items()}
+
+    logged_metrics = callback_metrics
+
+
+def _reject_loader(name: str) -> property:
+    def reject(_: Any) -> None:
         raise UserError(
-            f"`{name}` changed the attribute `{changed[0]}`, which other workers would not see; "
-            "keep it in a buffer, or derive it from `self.trainer.global_step`"
+            f"there is no `trainer.{name}`, because the job's tables provide the rows; "
+            "use `trainer.num_training_batches`, `trainer.estimated_stepping_batches` or `arguments`"
         )
-    return result
+
+    return property(reject, lambda *_: None)
 
 
-def select_step_inputs(inputs: Batch) -> Any:
-    """Returns the `x` of a step: the matrix of features, or the dict of all inputs if there are others."""
-    return inputs if len(inputs) > 2 or inputs["categories"].shape[1] else inputs["features"]
-
-
-def _build_step_batch(batch: Batch, decoder: BatchDecoder) -> Any:
-    """Returns `(x, y)`, where `y` is a dict if there are several targets, or only `x` if there is none."""
-    inputs = select_step_inputs(decoder.select_inputs(batch))
-    targets = {name: batch[name] for name in decoder.targets}
-    return (inputs, targets if len(targets) > 1 else targets[decoder.targets[0]]) if targets else inputs
-
-
-def run_step(
-    module: Any, batch: Batch, decoder: BatchDecoder, is_training: bool, monitor: str | None
-) -> tuple[Any, dict[str, LoggedValue]]:
-    """Returns the mean loss of a block, and the logged values. `monitor` names the one that a scheduler follows."""
-    if not bool((batch["weight"] == 1).all()):
-        raise UserError(
-            "`training_step` returns a mean, so row and class weights cannot apply; remove them from the job"
-        )
-    name = "validation_step" if not is_training and defines(module, "validation_step") else "training_step"
-    logged: dict[str, LoggedValue] = {}
-
-    def log_dict(dictionary: Any, *_: Any, **options: Any) -> None:
-        logged.update({key: LoggedValue(value, options) for key, value in dictionary.items()})
-
-    module.log = lambda name, value, *_, **options: log_dict({name: value}, **options)
-    module.log_dict = log_dict
-    with warnings.catch_warnings():
-        # Broadcasting predictions of the shape [rows, 1] against the targets would silently learn their mean.
-        warnings.filterwarnings("error", "Using a target size")
-        result = call_hook(module, name, _build_step_batch(batch, decoder), module.trainer.batch_idx)
-    loss: Any = result.get("loss") if isinstance(result, Mapping) else result
-    if not is_training:
-        if monitor and (monitor not in logged or name != "validation_step"):
-            raise UserError(f"the scheduler monitors `{monitor}`, which `validation_step` does not log")
-        names = [key for key in logged if "loss" in key]
-        key = monitor or (names[0] if len(names) == 1 else "val_loss")
-        loss = logged[key].value if key in logged else loss
-        loss = torch.tensor(loss) if isinstance(loss, float) else loss
-    if not torch.is_tensor(loss) or loss.numel() != 1:
-        alternative = "" if is_training else ", or log it as `val_loss`"
-        raise UserError(f"`{name}` must return the mean loss as a tensor with one value{alternative}")
-    return loss, logged
-
-
-def sum_logged_value(name: str, logged: LoggedValue, rows: int) -> tuple[float, float]:
-    """Returns a block's terms of the mean by which Lightning aggregates a logged value over an epoch."""
-    if isinstance(logged.value, torch.nn.Module) or logged.options.get("reduce_fx", "mean") not in ("mean", torch.mean):
-        raise UserError(f"the logged `{name}` cannot be averaged over blocks; log a number, without `reduce_fx`")
-    weight = float(rows if logged.options.get("batch_size") is None else logged.options["batch_size"])
-    return float(logged.value) * weight if weight else 0.0, weight
+def create_trainer(module: Any) -> Any:
+    """Returns a real `Trainer` whose loops never run or, for a plain module, only the view."""
+    trainer: Any = TrainerView()
+    if package := find_lightning(module):
+        loaders = {name: _reject_loader(name) for name in ("datamodule", "train_dataloader", "val_dataloaders")}
+        features = dict.fromkeys(["enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
+        # The constructor announces devices that do not apply here.
+        logging.disable(logging.INFO)
+        try:
+            kind = type("Trainer", (TrainerView, package.Trainer), loaders)
+            trainer = kind(accelerator="cpu", devices=1, logger=package.loggers.logger.DummyLogger(), **features)
+        finally:
+            logging.disable(logging.NOTSET)
+        trainer.strategy.connect(module)
+        trainer.state.fn = package.trainer.states.TrainerFn.FITTING
+    trainer.logged_values = {}
+    return trainer

@@ -1,19 +1,15 @@
-"""The module's own optimizer and learning rate schedulers, as a pure function of their state and a gradient."""
+"""The module's own optimizer and learning rate schedulers, with the hooks around them."""
 
-# ruff: noqa: D102
 from __future__ import annotations
 
-import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import torch
 
-from .network_adapter import ReplicaOptimizer
-from .network_safetensors import StoredTensor
+from .network_adapter import abbreviate
 from .protocol import UserError
-from .torch_hooks import call_hook, defines
-from .torch_tensors import decode_state, decode_tensors, encode_state, encode_tensor, set_gradient
+from .torch_hooks import call_hook, defines, find_lightning, to_list
 
 
 class _Schedule(NamedTuple):
@@ -28,10 +24,6 @@ class _Schedule(NamedTuple):
     strict: bool = True
 
 
-def _to_list(value: Any) -> list[Any]:
-    return list(value) if isinstance(value, (list, tuple)) else [] if value is None else [value]
-
-
 def _parse_schedule(entry: Any, monitor: str | None) -> _Schedule:
     settings = {"monitor": monitor, **(entry if isinstance(entry, Mapping) else {"scheduler": entry})}
     if unknown := settings.keys() - _Schedule._fields:
@@ -40,8 +32,11 @@ def _parse_schedule(entry: Any, monitor: str | None) -> _Schedule:
     if schedule.interval not in ("epoch", "step"):
         raise UserError(f"the scheduler's `interval` must be 'epoch' or 'step', not {schedule.interval!r}")
     if schedule.reduce_on_plateau or isinstance(schedule.scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
-        if schedule.interval != "epoch" or getattr(schedule.scheduler, "mode", "min") != "min":
-            raise UserError("a plateau scheduler follows the validation loss; use mode='min' and the interval 'epoch'")
+        follows_loss = schedule.interval == "epoch" and getattr(schedule.scheduler, "mode", "min") == "min"
+        if not schedule.monitor and not follows_loss:
+            raise UserError(
+                "this plateau scheduler cannot follow the validation loss; name a logged value in `monitor`"
+            )
         return schedule._replace(reduce_on_plateau=True)
     return schedule._replace(monitor=None)
 
@@ -57,18 +52,18 @@ def _expose_sparse_values(tensor: Any) -> Any:
 
 
 class ModuleOptimizer:
-    """The result of one call of `configure_optimizers`. It takes one step, so only its `state_dict` lasts."""
+    """The result of `configure_optimizers`, which each replica calls once."""
 
     def __init__(self, module: Any) -> None:
         self.module = module
-        configured = _to_list(module.configure_optimizers())
+        configured = to_list(module.configure_optimizers())
         schedules, monitor = [], None
         if len(configured) == 2 and isinstance(configured[0], (list, tuple)):
-            configured, schedules = list(configured[0]), _to_list(configured[1])
+            configured, schedules = list(configured[0]), to_list(configured[1])
         elif len(configured) == 1 and isinstance(settings := configured[0], Mapping):
             if unknown := settings.keys() - {"optimizer", "lr_scheduler", "monitor"}:
                 raise UserError(f"`configure_optimizers` returned the unknown keys {sorted(unknown)}")
-            configured, schedules = [settings.get("optimizer")], _to_list(settings.get("lr_scheduler"))
+            configured, schedules = [settings.get("optimizer")], to_list(settings.get("lr_scheduler"))
             monitor = settings.get("monitor")
         if len(configured) != 1 or not isinstance(configured[0], torch.optim.Optimizer):
             raise UserError("`configure_optimizers` must return one optimizer; use parameter groups instead of several")
@@ -78,76 +73,67 @@ class ModuleOptimizer:
             )
         self.optimizer = configured[0]
         self.schedules = [_parse_schedule(entry, monitor) for entry in schedules]
-        self.monitor = next((schedule.monitor for schedule in self.schedules if schedule.monitor), None)
+        minimizing = [entry for entry in self.schedules if getattr(entry.scheduler, "mode", "min") == "min"]
+        self.monitor = next((schedule.monitor for schedule in minimizing if schedule.monitor), None)
+        module.trainer.optimizers = [self.optimizer]
+        if package := find_lightning(module):
+            configs = [package.utilities.types.LRSchedulerConfig(**entry._asdict()) for entry in self.schedules]
+            module.trainer.strategy.lr_scheduler_configs = configs
 
-    def step(self, state: list[Any], max_grad_norm: float | None) -> list[Any]:
-        """Applies the parameters' gradients, and returns the new state. The first state is empty."""
-        trainer = self.module.trainer
-        owners = [self.optimizer, *(schedule.scheduler for schedule in self.schedules)]
-        if state:
-            for owner, saved in zip(owners, state, strict=True):
-                owner.load_state_dict(saved)
-        # An epoch's schedulers run at the start of the next one, when its validation loss is known.
-        if trainer.batch_idx == 0 and trainer.current_epoch > 0:
-            self._advance_schedules("epoch", trainer.current_epoch)
-        if defines(self.module, "on_before_optimizer_step"):
-            call_hook(self.module, "on_before_optimizer_step", self.optimizer)
+    def step(self, set_gradients: Callable[[], None], loss: Any) -> None:
+        """Takes a step. As in Lightning, the gradients appear when the optimizer calls its closure."""
+        module, trainer, calls = self.module, self.module.trainer, 0
+
+        def closure() -> Any:
+            nonlocal calls
+            calls += 1
+            if calls == 1:
+                call_hook(module, "on_before_zero_grad", self.optimizer)
+                set_gradients()
+                if loss is not None:
+                    call_hook(module, "on_after_backward")
+                call_hook(module, "on_before_optimizer_step", self.optimizer)
+                self._finish_gradients()
+            return loss
+
+        if defines(module, "optimizer_step"):
+            call_hook(module, "optimizer_step", trainer.current_epoch, trainer.batch_idx, self.optimizer, closure)
+        else:
+            closure()
+            self.optimizer.step()
+        if calls != 1:
+            raise UserError(f"`optimizer_step` ran its closure {calls} times, but a step has one gradient; run it once")
+
+    def _finish_gradients(self) -> None:
+        limit = self.module.trainer.gradient_clip_val
         parameters = [tensor for group in self.optimizer.param_groups for tensor in group["params"]]
-        if max_grad_norm is not None:
-            torch.nn.utils.clip_grad_norm_(list(map(_expose_sparse_values, parameters)), max_grad_norm)
+        if defines(self.module, "configure_gradient_clipping"):
+            call_hook(self.module, "configure_gradient_clipping", self.optimizer, limit, None)
+        elif limit is not None:
+            torch.nn.utils.clip_grad_norm_(list(map(_expose_sparse_values, parameters)), limit)
         if isinstance(self.optimizer, torch.optim.SparseAdam):
             for tensor in parameters:
                 tensor.grad = None if tensor.grad is None else tensor.grad.to_sparse(1)
-        self.optimizer.step()
-        self._advance_schedules("step", trainer.batch_idx + 1)
-        trainer.global_step += 1
-        if defines(self.module, "on_train_batch_end"):
-            call_hook(self.module, "on_train_batch_end", None, None, trainer.batch_idx)
-        # The constructor supplies a scheduler's functions again.
-        return [{key: value for key, value in owner.state_dict().items() if not callable(value)} for owner in owners]
 
-    def _advance_schedules(self, interval: str, completed: int) -> None:
+    def advance_schedules(self, interval: str, is_plateau: bool) -> None:
+        """Steps the schedulers of one kind that are due."""
+        trainer = self.module.trainer
+        completed = 1 + (trainer.batch_idx if interval == "step" else trainer.current_epoch)
         for schedule in self.schedules:
-            if schedule.interval != interval or completed % schedule.frequency:
+            if (schedule.interval, schedule.reduce_on_plateau) != (
+                interval,
+                is_plateau,
+            ) or completed % schedule.frequency:
                 continue
-            loss = self.module.trainer.validation_loss
-            if schedule.reduce_on_plateau and loss is None:
-                raise UserError("a plateau scheduler needs validation rows; add `split: {validation: 0.1}`")
-            with warnings.catch_warnings():
-                # A new optimizer object does not know about the steps that its state has taken.
-                warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
-                schedule.scheduler.step(*([loss] if schedule.reduce_on_plateau else []))
-
-
-class OptimizerState(ReplicaOptimizer):
-    """The state between the steps of a `TorchAdapter`'s optimizer.
-
-    Every step restores it into a new optimizer, so a replica that has loaded a snapshot computes what the others do.
-    """
-
-    def __init__(self, network: Any) -> None:
-        self.network = network
-        self.text = "[]"
-        self.tensors: dict[str, Any] = {}
-
-    def step(self, gradients: list[Any], settings: dict[str, Any]) -> None:
-        network = self.network
-        network.set_mode(is_training=True)
-        network.set_position(settings["position"])
-        for index, tensor in enumerate(network.parameters):
-            set_gradient(tensor, gradients[index])
-            gradients[index] = None
-        state = network.optimizer.step(decode_state(self.text, self.tensors), settings["max_grad_norm"])
-        network.check_trainable()
-        network.module.zero_grad()
-        self.text, self.tensors = encode_state(state, network.parameters)
-
-    def save(self) -> tuple[str, dict[str, StoredTensor]]:
-        return self.text, {name: encode_tensor(self.tensors[name]) for name in sorted(self.tensors)}
-
-    def reset(self, state: str) -> None:
-        self.text = state
-        self.tensors = {}
-
-    def load_tensor(self, name: str, tensor: StoredTensor) -> None:
-        self.tensors |= decode_tensors([(name, tensor)])
+            value = trainer.logged_values.get(schedule.monitor) if schedule.monitor else trainer.validation_loss
+            if is_plateau and value is None:
+                if not schedule.strict:
+                    continue
+                raise UserError(
+                    f"the scheduler monitors `{schedule.monitor or 'val_loss'}`, but the module has logged "
+                    f"{abbreviate(trainer.logged_values) or 'nothing'}; log it, or add `split: {{validation: 0.1}}`"
+                )
+            if defines(self.module, "lr_scheduler_step"):
+                call_hook(self.module, "lr_scheduler_step", schedule.scheduler, value if is_plateau else None)
+            else:
+                schedule.scheduler.step(*([value] if is_plateau else []))

@@ -1,9 +1,8 @@
-"""Conversion of PyTorch tensors, gradients and the nested state of optimizers, without pickles."""
+"""Conversion of PyTorch tensors and gradients, with few transfers from a device."""
 
 from __future__ import annotations
 
-import collections
-import json
+import ctypes
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -12,7 +11,6 @@ import torch
 
 from .network_gradients import SparseRows
 from .network_safetensors import StoredTensor
-from .protocol import UserError
 
 
 def name_type(tensor: Any) -> str:
@@ -21,7 +19,8 @@ def name_type(tensor: Any) -> str:
 
 
 def _view_bytes(tensor: Any) -> Any:
-    return tensor.as_strided([tensor.numel()], [1]).view(torch.uint8).numpy()
+    # Unlike `numpy()`, this leaves the tensor resizable.
+    return np.from_dlpack(tensor.as_strided([tensor.numel()], [1]).view(torch.uint8))
 
 
 def encode_tensor(tensor: Any) -> StoredTensor:
@@ -34,18 +33,48 @@ def decode_tensors(stored: Iterable[tuple[str, StoredTensor]]) -> dict[str, Any]
     tensors = {}
     for name, (dtype, shape, data) in stored:
         tensors[name] = torch.empty(shape, dtype=getattr(torch, dtype))
-        _view_bytes(tensors[name])[:] = np.frombuffer(data, np.uint8)
+        if len(data) != tensors[name].nbytes:
+            raise ValueError(f"the stored tensor `{name}` has {len(data)} bytes, which does not match its shape")
+        ctypes.memmove(tensors[name].data_ptr(), bytes(data), len(data))
     return tensors
 
 
-def sum_bits(tensor: Any) -> int:
-    """Returns a checksum. A write through `.data` does not change a tensor's version, so the bits are summed."""
-    flat = tensor.detach().reshape(-1).contiguous()
-    data = flat.as_strided([flat.numel()], [1]).view(torch.uint8)
-    start = min(len(data), -data.storage_offset() % 8)
-    end = len(data) - (len(data) - start) % 8
-    words = data[start:end].view(torch.int64).sum().item() if end > start else 0
-    return hash((words, *data[:start].tolist(), *data[end:].tolist()) if end - start < len(data) else words)
+def _sum_words(tensor: Any) -> Any:
+    if torch.is_tensor(tensor):
+        is_fixed, tensor = isinstance(tensor, torch.nn.Parameter), tensor.detach()
+        if tensor.layout != torch.strided:
+            tensor = tensor._values() if tensor.is_sparse else tensor.values()
+        if not tensor.is_cpu or tensor.dtype != torch.float32:
+            flat = tensor.contiguous().as_strided([tensor.numel()], [1])
+            tensor = flat.view({1: torch.uint8, 2: torch.int16}.get(flat.element_size(), torch.int32))
+        if not tensor.is_cpu:
+            return tensor.sum()
+        tensor = tensor.numpy() if is_fixed else np.from_dlpack(tensor)
+    if tensor.dtype.hasobject:
+        return 0
+    data = tensor.ravel().view(np.uint8)
+    end = len(data) & -8
+    return int(np.add.reduce(data[:end].view(np.uint64))) ^ int.from_bytes(data[end:].tobytes(), "little")
+
+
+def sum_bits(tensors: Iterable[Any]) -> list[int]:
+    """Returns checksums of tensors or arrays. A write through `.data` keeps the version, so the bits are summed."""
+    sums = list(map(_sum_words, tensors))
+    pending = [total for total in sums if not isinstance(total, int)]
+    fetched = iter(torch.stack(pending).tolist() if pending else [])
+    return [total if isinstance(total, int) else next(fetched) for total in sums]
+
+
+def fetch_together(tensors: list[Any]) -> list[Any]:
+    """Returns tensors as flat arrays, in one transfer."""
+    joined = torch.cat([tensor.detach().reshape(-1) for tensor in tensors]).cpu()
+    return [part.numpy() for part in joined.split([tensor.numel() for tensor in tensors])]
+
+
+def fetch(tensors: list[Any]) -> list[Any]:
+    """Returns float32 tensors as flat arrays, which on the CPU may be views."""
+    is_on_host = all(tensor.is_cpu for tensor in tensors)
+    return [tensor.detach().numpy().ravel() for tensor in tensors] if is_on_host else fetch_together(tensors)
 
 
 def to_arrays(value: Any) -> Any:
@@ -59,69 +88,29 @@ def to_arrays(value: Any) -> Any:
     return value
 
 
-def take_gradient(tensor: Any) -> Any:
-    """Removes a parameter's gradient, and returns it in a form of `network_gradients`."""
-    gradient, tensor.grad = tensor.grad, None
-    if gradient is not None and gradient.is_sparse and gradient.sparse_dim() == 1 < gradient.dim():
-        gradient = gradient.coalesce()
-        return SparseRows(gradient.indices()[0].numpy(force=True), gradient.values().flatten(1).numpy(force=True))
-    return None if gradient is None else gradient.to_dense().numpy(force=True).ravel()
+def take_gradients(parameters: list[Any]) -> list[Any]:
+    """Removes the gradients of parameters, and returns them in the forms of `network_gradients`."""
+    gradients: list[Any] = [None] * len(parameters)
+    dense = {}
+    for index, tensor in enumerate(parameters):
+        gradient, tensor.grad = tensor.grad, None
+        if gradient is not None and gradient.is_sparse and gradient.sparse_dim() == 1 < gradient.dim():
+            rows = gradient.coalesce()
+            gradients[index] = SparseRows(
+                rows.indices()[0].numpy(force=True), rows.values().flatten(1).numpy(force=True)
+            )
+        elif gradient is not None:
+            dense[index] = gradient.to_dense()
+    for index, array in zip(dense, fetch([*dense.values()]), strict=True):
+        gradients[index] = array
+    return gradients
 
 
 def set_gradient(tensor: Any, gradient: Any) -> None:
-    """Gives a parameter a gradient that `take_gradient` could have returned."""
+    """Gives a parameter a gradient that `take_gradients` could have returned."""
     if isinstance(gradient, SparseRows):
         indices, values = (torch.tensor(array, device=tensor.device) for array in gradient)
         values = values.view(-1, *tensor.shape[1:])
         tensor.grad = torch.sparse_coo_tensor(indices[None], values, tensor.shape, check_invariants=True).coalesce()
     else:
         tensor.grad = None if gradient is None else torch.tensor(gradient, device=tensor.device).view(tensor.shape)
-
-
-def encode_state(state: Any, others: Iterable[Any]) -> tuple[str, dict[str, Any]]:
-    """Splits nested containers into JSON and tensors. Equal states give equal results.
-
-    The tensors are as if read from a file: dense, contiguous, and sharing no memory with each other or with `others`.
-    """
-    tensors: dict[str, Any] = {}
-    used = {tensor.untyped_storage().data_ptr() for tensor in others}
-
-    def encode(value: Any) -> Any:
-        if torch.is_tensor(value):
-            name, tensor = str(len(tensors)), value.detach().to_dense().contiguous()
-            address = tensor.untyped_storage().data_ptr()
-            tensors[name] = tensor.clone() if address in used or tensor.storage_offset() else tensor
-            used.add(address)
-            return {"tensor": name}
-        if isinstance(value, dict):
-            kind = "counter" if isinstance(value, collections.Counter) else "dict"
-            return {kind: [[encode(key), encode(item)] for key, item in value.items()]}
-        if isinstance(value, (list, tuple)):
-            items = [encode(item) for item in value]
-            return {"tuple": items} if isinstance(value, tuple) else items
-        if isinstance(value, np.generic):
-            return value.item()
-        if value is not None and not isinstance(value, (str, int, float)):
-            raise UserError(
-                f"the `state_dict` of the optimizer or scheduler has a {type(value).__name__}; "
-                "let it return only tensors, numbers, strings, lists and dicts"
-            )
-        return value
-
-    return json.dumps(encode(state)), tensors
-
-
-def decode_state(text: str, tensors: dict[str, Any]) -> Any:
-    """Returns the state that `encode_state` has split."""
-    decoders: dict[str, Any] = {
-        "tensor": tensors.get,
-        "counter": lambda items: collections.Counter(dict(items)),
-        "dict": dict,
-        "tuple": tuple,
-    }
-
-    def decode(tagged: dict[str, Any]) -> Any:
-        [(kind, value)] = tagged.items()
-        return decoders[kind](value)
-
-    return json.loads(text, object_hook=decode)

@@ -1,0 +1,117 @@
+"""Detection of modules whose objective changes if a batch is split into blocks.
+
+The gradient of some rows is compared with the sum over two unequal parts. Randomness that this file does not suppress
+also makes them differ, which errs on the side of whole batches.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import torch
+
+from .network_batches import Batch, take_rows
+from .network_gradients import SparseRows, add_gradients
+from .torch_loader import SAMPLES
+from .torch_state import name_path
+
+_GRADIENT_ROUNDING = 1e-3
+_LOSS_ROUNDING = 1e-4
+_NOISE = {"rand", "rand_like", "randn", "randn_like", "normal_", "uniform_"}
+_NOT_A_MEAN = "the loss of a batch is not the mean over its parts, as with a summed, masked or contrastive loss"
+
+
+class _WithoutNoise(torch.overrides.TorchFunctionMode):  # type: ignore[misc]
+    """Replaces common random operations with constants, and notices those that couple rows on some data."""
+
+    def __init__(self, returns_mean: bool) -> None:
+        super().__init__()
+        self.returns_mean = returns_mean
+        self.reason: str | None = None
+
+    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        name, options = getattr(function, "__name__", ""), kwargs or {}
+        if "dropout" in name and args:
+            return args[0]
+        if name == "batch_norm" and options.get("training"):
+            self.reason = "the module uses batch normalization"
+        if name in ("cross_entropy", "nll_loss") and self.returns_mean and options.get("reduction") == "mean":
+            ignores = options.get("ignore_index", -100) != -100 or bool((args[1] == -100).any())
+            if ignores or options.get("weight") is not None:
+                self.reason = "the loss has class weights or ignores some targets"
+        result = function(*args, **(options | {"dropout_p": 0.0} if "dropout_p" in options else options))
+        if name in _NOISE:
+            result.detach().fill_(0.5)
+        return result
+
+
+@contextlib.contextmanager
+def _without_fused_dropout(network: Any) -> Iterator[None]:
+    """Lets recurrent and attention layers skip their dropout, which they do not call as a function."""
+
+    def switch(layer: Any, *_: Any) -> None:
+        layer.dropout, rates[layer] = rates[layer], layer.dropout
+
+    kinds = (torch.nn.RNNBase, torch.nn.MultiheadAttention)
+    rates = {layer: 0.0 for layer in network.module.modules() if isinstance(layer, kinds)}
+    with contextlib.ExitStack() as stack:
+        for layer in rates:
+            stack.enter_context(layer.register_forward_pre_hook(switch))
+            stack.enter_context(layer.register_forward_hook(switch))
+        yield
+
+
+def _sum_squares(gradient: Any) -> float:
+    values = gradient.values if isinstance(gradient, SparseRows) else gradient
+    return 0.0 if values is None else float(np.vdot(values, values))
+
+
+def find_coupling(network: Any, batch: Batch) -> str | None:
+    """Returns the way in which the rows of a batch affect each other in a `TorchAdapter`, if they do."""
+    buffers, rows = network.read_buffers(), len(batch["features"])
+    if rows < 2:
+        return "the first shard has too few rows to try splitting a batch"
+    if network.loader.uses_samples:
+        batch = batch | {SAMPLES: network.loader.transform_rows(batch, is_training=True)}
+    mode = _WithoutNoise(network.has_steps)
+
+    def run(part: slice) -> tuple[Any, list[Any], list[Any], Any]:
+        network.seed(0)
+        try:
+            with _without_fused_dropout(network):
+                loss, weight, gradients, record = network.train_block(take_rows(batch, part), mode)
+            return np.array([loss, weight]), gradients, record.changes, network.read_buffers()
+        finally:
+            network.write_buffers(buffers)
+
+    total, gradients, changes, updated = run(slice(rows))
+    if mode.reason:
+        return mode.reason
+    size = sum(map(_sum_squares, gradients))
+    for gradient in gradients:
+        if gradient is not None:
+            (gradient.values if isinstance(gradient, SparseRows) else gradient)[...] *= -1
+
+    remainder, pack = total.copy(), network.loop.state.codec.pack
+    for part in (slice((rows + 1) // 3), slice((rows + 1) // 3, rows)):
+        try:
+            terms, summands, other_changes, other_buffers = run(part)
+        except Exception as error:
+            return f"a part of a batch fails with {error!r}"
+        common = set(map(pack, changes)) & set(map(pack, other_changes))
+        for change in changes + other_changes:
+            if change.operation == "append" or pack(change) not in common:
+                return f"`{name_path(change.path)}` depends on the batch"
+        if len(differing := np.flatnonzero(updated != other_buffers)):
+            return f"the buffer `{network.name_buffer(differing[0])}` depends on the batch"
+        remainder -= terms
+        for index, count in enumerate(network.sizes):
+            gradients[index], summands[index] = add_gradients(gradients[index], summands[index], count), None
+
+    has_equal_loss = total[1] > 0 and (abs(remainder) <= _LOSS_ROUNDING * abs(total)).all()
+    has_equal_gradient = math.sqrt(sum(map(_sum_squares, gradients))) <= _GRADIENT_ROUNDING * math.sqrt(size)
+    return None if has_equal_loss and has_equal_gradient else _NOT_A_MEAN

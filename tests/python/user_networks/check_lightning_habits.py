@@ -1,0 +1,213 @@
+"""Compares many Lightning modules with the `Trainer` in one process, because the imports take longer than they do."""
+
+import gc
+import io
+import logging
+import time
+import unittest
+
+import numpy as np
+import safetensors.torch
+import torch
+import torch_habits
+from PIL import Image
+from sheaf_runner.protocol import UserError
+from sheaf_runner.torch_tensors import fetch_together
+from simulated_training import SimulatedTraining
+from torch import nn
+from torch.nn import functional
+from torchvision import transforms
+
+ROWS = range(48)
+
+
+def define(**members):
+    torch_habits.Variant = type("Variant", (torch_habits.Classifier,), members)
+    return "torch_habits:Variant"
+
+
+def predict(training):
+    return torch.tensor(training.call("predict", [ROWS], file=training.file).payloads[0]).view(len(ROWS), -1)
+
+
+class Habits(unittest.TestCase):
+    def follow(self, reference, load=None, precision=None, tolerance=1e-5, **settings):
+        training = SimulatedTraining(reference, **settings)
+        peer, logged, error = training.run_peer(load, precision=precision)
+        self.assertLess(error, tolerance)
+        torch.testing.assert_close(training.logged, logged, rtol=1e-4, atol=1e-6)
+        return training, peer.eval()
+
+    def assert_warns(self, training, pattern):
+        self.assertRegex("\n".join(training.warnings), pattern)
+
+    def test_state_is_carried_through_faults_and_into_the_model(self):
+        for name, block_rows in {"Schedules": 8, "Utilities": 32, "Memory": 32, "Metrics": 8}.items():
+            with self.subTest(name):
+                training, peer = self.follow(f"torch_habits:{name}")
+                self.assertEqual(training.block_rows, block_rows, training.warnings)
+                torch.testing.assert_close(safetensors.torch.load(training.file), peer.state_dict())
+                torch.testing.assert_close(predict(training), peer(torch.tensor(training.features[ROWS])))
+                recovered = SimulatedTraining(f"torch_habits:{name}", has_faults=True)
+                self.assertEqual((recovered.file, recovered.logged), (training.file, training.logged))
+        self.assert_warns(training, "^Sheaf does not call `train_dataloader`.*$")
+
+    def test_a_module_without_forward_skips_a_batch_and_stops_itself(self):
+        training, peer = self.follow("torch_habits:Skipping")
+        self.assertEqual(training.steps, 4)
+        torch.testing.assert_close(predict(training), peer.net(torch.tensor(training.features[ROWS]) / 2))
+        self.assert_warns(training, "the layer `net`")
+
+    def test_batches_whose_rows_affect_each_other_stay_whole(self):
+        entropy = functional.cross_entropy
+        for name, loss in {
+            "summed": lambda self, x, y: entropy(self(x), y, reduction="sum") / 32,
+            "weighted": lambda self, x, y: entropy(self(x), y, torch.tensor([1.0, 2, 3])),
+            "ignored": lambda self, x, y: entropy(self(x), y, ignore_index=0),
+            "masked": lambda self, x, y: entropy(self(x)[y > 0], y[y > 0]),
+            "contrastive": lambda self, x, y: entropy(self(x) @ self(x + 1).T, torch.arange(len(x))),
+            "normalized": lambda self, x, y: entropy(functional.batch_norm(self(x), None, None, training=True), y),
+        }.items():
+            with self.subTest(name):
+                self.assert_warns(self.follow(define(compute_loss=loss), epochs=1)[0], "as one block")
+                split = SimulatedTraining(define(compute_loss=loss), epochs=1, options={"block": 16})
+                self.assert_warns(split, "to keep batches whole, set `block: 32`")
+
+    def test_noise_does_not_keep_a_batch_whole_and_a_later_term_is_noticed(self):
+        def extend(self):
+            self.attention = nn.TransformerEncoderLayer(8, 2, 8, batch_first=True)
+
+        def compute_loss(self, x, y):
+            logits = self(self.attention(x.view(-1, 8, 8)).flatten(1) + torch.randn_like(x))
+            return functional.cross_entropy(logits, y) + (logits.sum() if self.current_epoch else 0)
+
+        training = SimulatedTraining(define(extend=extend, compute_loss=compute_loss), epochs=2)
+        self.assert_warns(training, "^batches were split, but in later epochs.*$")
+
+    def test_probabilities_are_not_taken_for_logits(self):
+        def compute_loss(self, x, y):
+            return functional.binary_cross_entropy(self(x)[:, 0], (y > 0).float())
+
+        for task, activate in [
+            ("binary", lambda logits: logits.sigmoid()[:, :1]),
+            ("binary", lambda logits: 1 / (1 + logits[:, :1].exp())),
+            ("multiclass", lambda logits: logits.softmax(1)),
+        ]:
+            reference = define(forward=lambda self, x, last=activate: last(self.net(x)), compute_loss=compute_loss)
+            training, peer = self.follow(reference, task=task, epochs=1)
+            found = predict(training).sigmoid() if task == "binary" else predict(training).softmax(1)
+            torch.testing.assert_close(found, peer(torch.tensor(training.features[ROWS])))
+
+    def test_a_returned_score_is_not_the_validation_loss(self):
+        training, peer = self.follow(define(validation_step=lambda *_: torch.tensor(9.0)), epochs=1)
+        x, y = torch.tensor(training.features[64:80]), torch.tensor(training.target[64:80]).long()
+        self.assertAlmostEqual(training.validation_loss, peer.compute_loss(x, y).item(), 5)
+        with self.assertRaisesRegex(UserError, "monitors `acc`.*accuracy"):
+            SimulatedTraining("torch_habits:Metrics", options={"monitor": "acc"})
+
+    def test_images_are_decoded_augmented_and_collated(self):
+        images = [*map(Image.fromarray, np.random.default_rng(1).integers(256, size=(96, 12, 10, 3), dtype=np.uint8))]
+        files = [io.BytesIO() for _ in images]
+        for image, file in zip(images, files, strict=True):
+            image.save(file, "PNG")
+        last = [transforms.Grayscale(), transforms.ToTensor()]
+        augment = transforms.Compose([transforms.RandomResizedCrop(8), transforms.ColorJitter(0.5), *last])
+        crop = transforms.Compose([transforms.CenterCrop(8), *last])
+        torch_habits.augment, torch_habits.crop = lambda row: augment(row["image"]), lambda row: crop(row["image"])
+        reference = define(
+            training_step=lambda self, batch: self.compute_loss(batch["pixels"].flatten(1), batch["labels"])
+        )
+        loader = {"transform": "torch_habits:augment", "collate_fn": "torch_habits:collate_by_name"}
+        settings = {"raw": {"image": [file.getvalue() for file in files]}, "options": {"block": 32}, "epochs": 1}
+        with self.assertRaisesRegex(UserError, "eval_transform"):
+            SimulatedTraining(reference, definition={"loader": loader}, **settings)
+
+        def load(rows, _):
+            return torch_habits.collate_by_name([(augment(images[row]), int(training.target[row])) for row in rows])
+
+        loader["eval_transform"] = "torch_habits:crop"
+        training = SimulatedTraining(reference, definition={"loader": loader}, **settings)
+        peer, _, error = training.run_peer(load)
+        self.assertLess(error, 1e-5)
+        torch.testing.assert_close(predict(training), peer(torch.stack([crop(images[row]).flatten() for row in ROWS])))
+
+    def test_features_get_their_shape(self):
+        reference = define(forward=lambda self, x: self.net(x[:, 0].mT.flatten(1)))
+        training = SimulatedTraining(reference, epochs=1, definition={"loader": {"input_shape": [1, 4, 16]}})
+        x, y = torch.tensor(training.features).view(-1, 1, 4, 16), torch.tensor(training.target).long()
+        self.assertLess(training.run_peer(lambda rows, _: (x[rows], y[rows]))[2], 1e-5)
+        with self.assertRaisesRegex(UserError, "needs 9 numbers, but a row of `features` has 64"):
+            SimulatedTraining(reference, definition={"loader": {"input_shape": [3, 3]}})
+
+    def test_a_custom_task_needs_no_predict_step(self):
+        def training_step(self, views):
+            return self.net(torch.cat(views)).view(2, 32, 3).diff(dim=0).square().mean()
+
+        torch_habits.make_views = lambda x: (x, x.flip(0))
+        members = {"training_step": training_step, "validation_step": lambda _: None}
+        settings = {"task": "custom", "epochs": 1, "definition": {"loader": {"transform": "torch_habits:make_views"}}}
+        training = SimulatedTraining(define(**members), **settings)
+        self.assert_warns(training, "(?s)`forward` for the first tensor.*validation loss is unknown")
+        self.assertEqual(training.layout["output_columns"], [("prediction", "list(float32)")])
+        training = SimulatedTraining(define(**members, forward=lambda self, source, target: None), **settings)
+        with self.assertRaisesRegex(UserError, "exported but not scored"):
+            predict(training)
+
+    def test_mixed_precision(self):
+        settings = {"definition": {"uses_bfloat16": True}, "options": {"block": 32}, "epochs": 1}
+        training, _ = self.follow("torch_habits:Classifier", precision="bf16-mixed", **settings)
+        self.assertGreater(training.run_peer()[2], 1e-4)
+
+    def test_one_transfer_returns_each_tensor(self):
+        arrays = fetch_together([torch.arange(4.0).view(2, 2).T, torch.tensor(7.0), torch.zeros(0)])
+        self.assertEqual([array.tolist() for array in arrays], [[0, 2, 1, 3], [7], []])
+
+    def test_the_hooks_of_a_plain_module_run(self):
+        class Plain(nn.Linear):
+            def forward(self, batch):
+                return super().forward(batch["features"])
+
+            def on_train_epoch_end(self):
+                self.bias.data.fill_(7)
+
+        torch_habits.plain = lambda: Plain(64, 3)
+        self.assertEqual(safetensors.torch.load(SimulatedTraining("torch_habits:plain").file)["bias"].tolist(), [7] * 3)
+
+    def test_a_counter_in_a_class_is_named(self):
+        def count(self):
+            type(self).calls += 1
+
+        training = SimulatedTraining(define(calls=0, on_train_batch_start=count), epochs=1)
+        self.assert_warns(training, "a step changes Variant.calls,")
+
+    def test_state_that_cannot_be_carried_is_named(self):
+        def assign(name, create):
+            return lambda self: setattr(self, name, create())
+
+        for members, message in [
+            (
+                {
+                    "on_train_batch_end": assign("calls", lambda: next(torch_habits.CALLS)),
+                    "validation_step": lambda _: None,
+                },
+                "differ in calls",
+            ),
+            ({"on_train_batch_start": assign("start", time.perf_counter)}, "`start` gets different values"),
+            ({"on_train_epoch_end": assign("rest", lambda: iter([]))}, "`rest` gets a list_iterator"),
+            (
+                {
+                    "extend": assign("random", np.random.default_rng),
+                    "on_train_batch_start": lambda self: self.random.random(),
+                },
+                "the generator `random`",
+            ),
+        ]:
+            with self.subTest(message), self.assertRaisesRegex(UserError, message):
+                SimulatedTraining(define(**members), has_faults=True)
+
+
+if __name__ == "__main__":
+    logging.getLogger("lightning.pytorch").setLevel(logging.ERROR)
+    # Each new replica collects garbage, which need not visit the libraries.
+    gc.freeze()
+    unittest.main(warnings="ignore")
