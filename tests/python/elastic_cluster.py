@@ -15,9 +15,9 @@ from standing_cluster import StandingCluster
 
 
 class ElasticCluster(StandingCluster):
-    def __init__(self, directory, coordinators=1, **settings):
+    def __init__(self, directory, coordinators=1, options="", **settings):
         (directory / "autoscale.yaml").write_text(json.dumps(settings))
-        options = f"--autoscale {directory}/autoscale.yaml"
+        options += f" --autoscale {directory}/autoscale.yaml"
         if coordinators > 1:
             # Many launches at once can starve the Raft heartbeats on a small machine.
             options += " --election-timeout 5s"
@@ -48,6 +48,19 @@ class ElasticCluster(StandingCluster):
         node = self.wait_until(lambda: self.ask("cluster members list")["leader"], "a leader")
         self.kill(self.coordinators[node])
         self.start_coordinator(node)
+
+    def change_workers(self, **workers):
+        """Kills the only coordinator, and starts it with these keys in the section `workers`."""
+        file = self.directory / "autoscale.yaml"
+        settings = json.loads(file.read_text())
+        settings["workers"] |= workers
+        file.write_text(json.dumps(settings))
+        self.kill(self.coordinators[1])
+        self.start_coordinator(1)
+        self.wait_until(lambda: self.run("cluster status", code=None).returncode == 0, "a leader")
+
+    def read_autoscaler(self):
+        return self.ask("cluster status")["autoscaler"]
 
     def stop(self):
         self.stopped.set()

@@ -578,6 +578,11 @@ fn autoscaling_usage_and_budgets() {
 }
 
 #[test]
+fn outdated_workers_failed_launches_and_spending_limits() {
+    passes("test_fleet");
+}
+
+#[test]
 fn python_code_on_a_standing_cluster() {
     passes("test_python_cluster");
 }
