@@ -142,7 +142,8 @@ impl OperatorProbe<'_> {
             }
             if start.elapsed() >= self.trial_timeout {
                 let is_busy = cluster.running_jobs > 1 && !cluster.workers.is_empty() && status.problem.is_empty();
-                let message = format!("it did not end within {:?}: {}\n{}", self.trial_timeout, summary.waiting, launch.log_tail);
+                let message =
+                    format!("it exceeded the --timeout of {:?}: {}\n{}", self.trial_timeout, summary.waiting, launch.log_tail);
                 return if is_busy { Ok(false) } else { Err(failure(message.trim())) };
             }
         }

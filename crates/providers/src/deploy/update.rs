@@ -68,7 +68,7 @@ impl ManagedCluster {
         progress(&format!("the cluster's ID is {}", plan.id));
         plan.home.ensure_certificates()?;
         let is_restoring = match restore {
-            Some(source) => plan_restore(&rollout, &mut plan, source, previous.is_some()).await?,
+            Some(source) => plan_restore(&rollout, &mut plan, source, previous.as_ref()).await?,
             None => false,
         };
 
@@ -150,25 +150,19 @@ async fn plan_restore(
     rollout: &Rollout<'_, impl ClusterProbe>,
     plan: &mut ClusterPlan,
     source: &str,
-    has_run: bool,
+    previous: Option<&ClusterPlan>,
 ) -> Result<bool, ProviderError> {
     ensure(is_identifier(source, 40), format!("`{source}` is not a cluster ID; see the directories in {}/backups", plan.store))?;
     let prefix = format!("{RESTORE_FLAG}{source}@");
-    let members = rollout.deployer.inspect(plan).await?;
-    let running = members.iter().filter(|member| member.has_state && member.revision.is_some()).count();
-    if has_run && running * 2 > members.len() {
-        let addresses = rollout.deployer.prepare(plan, rollout.progress).await?;
-        if rollout.observe(plan, &members, &addresses).await?.leader.is_some() {
-            ensure(
-                source == plan.id || plan.managed_arguments.iter().any(|flag| flag.starts_with(&prefix)),
-                format!(
-                    "the cluster is running; remove it with `sheaf cluster down {}` before you restore {source}",
-                    plan.home.name
-                ),
-            )?;
-            (rollout.progress)("note: the cluster is running with its state, so nothing is restored");
-            return Ok(false);
-        }
+    if let Some(previous) = previous
+        && resume_from_disks(rollout, previous).await?
+    {
+        ensure(
+            source == plan.id || plan.managed_arguments.iter().any(|flag| flag.starts_with(&prefix)),
+            format!("the cluster is running; remove it with `sheaf cluster down {}` before you restore {source}", plan.home.name),
+        )?;
+        (rollout.progress)("note: the cluster is running with its state, so nothing is restored");
+        return Ok(false);
     }
 
     (rollout.progress)(&format!(
@@ -178,4 +172,22 @@ async fn plan_restore(
     plan.managed_arguments.retain(|flag| !flag.starts_with(RESTORE_FLAG));
     plan.managed_arguments.push(format!("{prefix}{}", ulid::Ulid::new()));
     Ok(true)
+}
+
+/// Returns whether the coordinators elect a leader with their own disks, which may be newer than any backup.
+async fn resume_from_disks(rollout: &Rollout<'_, impl ClusterProbe>, plan: &ClusterPlan) -> Result<bool, ProviderError> {
+    let mut members = rollout.deployer.inspect(plan).await?;
+    if members.iter().filter(|member| member.has_state).count() * 2 < members.len() {
+        return Ok(false);
+    }
+    if members.iter().any(|member| member.revision.is_none()) {
+        match rollout.apply(plan, RolloutScope::Outdated).await {
+            Ok(_) => return Ok(true),
+            Err(RolloutError::Provider(error)) if !matches!(error, ProviderError::Invalid(_)) => return Err(error),
+            Err(error) => (rollout.progress)(&format!("not all coordinators work with their disks: {error}")),
+        }
+        members = rollout.deployer.inspect(plan).await?;
+    }
+    let addresses = rollout.deployer.prepare(plan, rollout.progress).await?;
+    Ok(rollout.observe(plan, &members, &addresses).await?.leader.is_some())
 }
