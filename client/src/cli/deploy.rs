@@ -22,8 +22,8 @@ pub struct UpArgs {
     /// Skips the trial job, for which a new or changed cluster launches a worker
     #[arg(long)]
     pub no_trial: bool,
-    /// Time to wait for each coordinator, and for the trial job
-    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = duration)]
+    /// Time to wait for each coordinator, and for the trial job; 0s restarts all outdated coordinators at once, without waiting
+    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = parse_timeout)]
     pub timeout: Duration,
 }
 
@@ -35,4 +35,8 @@ pub struct DownArgs {
     /// Does not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    if text == "0s" { Ok(Duration::ZERO) } else { duration(text) }
 }
