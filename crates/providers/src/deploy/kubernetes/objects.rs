@@ -21,8 +21,8 @@ const START_SCRIPT: &str = r#"set -euf
 printf '%s\n' "$1" >/tmp/cluster.yaml
 hosts=$2
 shift 2
-sheaf pki issue --pki=/etc/sheaf/pki --role=coordinator --name=coordinator --out=/tmp/tls --replace \
-  --host="$POD_NAME.$DOMAIN" --host="$DOMAIN" --host=127.0.0.1 $hosts
+output=$(sheaf pki issue --pki=/etc/sheaf/pki --role=coordinator --name=coordinator --out=/tmp/tls --replace \
+  --host="$POD_NAME.$DOMAIN" --host="$DOMAIN" --host=127.0.0.1 $hosts 2>&1) || { echo "$output" >&2; exit 1; }
 ordinal=${POD_NAME##*-}
 exec sheaf coordinator --node-id=$((ordinal + 1)) --state=/var/lib/sheaf/coordinator --autoscale=/tmp/cluster.yaml \
   --admin=127.0.0.1:9433 --pki=/etc/sheaf/pki \
