@@ -29,11 +29,12 @@ SERVER_FLAGS = f"""--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1
 MANAGER_FLAGS = """--kubeconfig=kubeconfig --leader-elect=false --secure-port=0
     --controllers=statefulset,garbagecollector,serviceaccount,pvc-protection,resourcequota,clusterrole-aggregation"""
 # Sheaf's `kubectl` is only an administrator of the namespace. While the file `seen` exists, it kills its caller after
-# each command that it has not run before.
+# each change that it has not made before.
 KUBECTL = f"""case "$*" in
   *port-forward*) SHEAF_PROGRAM={PROGRAM} exec {sys.executable} -B {mock_kubelet.__file__} "$@" ;;
 esac
 {TOOLS}/kubectl --token=operator "$@" || exit
+case "$*" in *" get "* | *" config "* | *--dry-run*) exit ;; esac
 if [ -e ~/seen ] && ! grep -qxFe "$*" ~/seen; then echo "$*" >>~/seen; kill -KILL $PPID; fi"""
 
 

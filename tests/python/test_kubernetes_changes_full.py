@@ -96,12 +96,13 @@ class KubernetesChanges(KubernetesCase):
                 "ui_service": {"spec": {"type": "LoadBalancer"}},
             },
         )
-        self.up(file | {"allow": ["/shared/data", "/shared/store/more"]})
+        (self.folder / "shared/more").mkdir()
+        self.up(file | {"allow": ["/shared/data", "/shared/more"]})
         [worker], [coordinator] = self.list_workers(), self.list_coordinators()
         for pod, limits in ((worker, {"memory": "640Mi", "nvidia.com/gpu": "1"}), (coordinator, {"memory": "6Gi"})):
             [container] = pod["spec"]["containers"]
             self.assertEqual((container["image"], container["resources"]["limits"]), ("sheaf:next", limits))
-            self.assertIn("/shared/store/more", " ".join(container["args"]))
+            self.assertIn("/shared/more", " ".join(container["args"]))
             self.assertEqual(pod["metadata"]["labels"]["azure.workload.identity/use"], "true")
             self.assertEqual(pod["metadata"]["annotations"]["note"], TEXT)
         self.assertIn(f"NOTE={TEXT}", self.kubelet.find_container(coordinator["metadata"]["name"]).command)
@@ -162,10 +163,10 @@ class KubernetesChanges(KubernetesCase):
         self.check_state_and_remove()
 
     def interrupt_each_step(self, file, flags=""):
-        """Repeats `up`, which is killed after each new `kubectl` command, until it succeeds."""
+        """Repeats `up`, which is killed after each new change that `kubectl` makes, until it succeeds."""
         seen = self.folder / "seen"
         seen.touch()
-        wait_for(lambda: self.up(file, flags, codes=(0, -signal.SIGKILL)).returncode == 0, seconds=900)
+        self.assertIn(0, (self.up(file, flags, codes=(0, -signal.SIGKILL)).returncode for _ in range(10)))
         commands = seen.read_text()
         seen.unlink()
         return commands
