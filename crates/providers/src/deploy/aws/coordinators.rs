@@ -75,10 +75,12 @@ impl CoordinatorMachine {
         CoordinatorStatus { revision: revision.map(str::to_owned), has_state: self.disk.is_some() || instance.is_some() }
     }
 
-    /// Makes a disk from Sheaf 0.4 outlive its instance.
+    /// Makes the disk outlive its instance, as one from Sheaf 0.4 does not.
     pub(super) async fn protect_disk(&self, client: &AwsClient) -> Result<(), ProviderError> {
         match (&self.instance, &self.disk) {
-            (Some(instance), Some(disk)) if !disk.is_kept() => keep_disk(client, instance, disk).await,
+            (Some(instance), Some(disk)) if disk.find_attachment(instance) == Some("attached") => {
+                keep_disk(client, instance, disk).await
+            }
             _ => Ok(()),
         }
     }

@@ -34,7 +34,7 @@ impl EbsVolume {
         !self.attachment_set.item.iter().any(|attachment| attachment.delete_on_termination)
     }
 
-    fn find_attachment(&self, instance: &Ec2Instance) -> Option<&str> {
+    pub(super) fn find_attachment(&self, instance: &Ec2Instance) -> Option<&str> {
         let attachment = self.attachment_set.item.iter().find(|attachment| attachment.instance_id == instance.instance_id);
         attachment.map(|attachment| attachment.status.as_str())
     }
