@@ -469,6 +469,7 @@ fn all_entry_points_score_the_same_inputs() {
 #[test]
 fn forecasts_use_only_the_past_and_follow_the_calendar() {
     passes("test_forecast");
+    passes("test_forecast_robustness");
     passes("test_forecast_calendar");
 }
 
