@@ -1,5 +1,8 @@
 """Forecasts: backtests compared with `sheaf predict` and with the definitions of the metrics, and leakage."""
 
+import tarfile
+from pathlib import Path
+
 import numpy as np
 import pandas as pd
 from forecast_case import DAYS, KEYS, LINEAR, SECTIONS, TEST_START, ForecastCase, make_sales
@@ -46,6 +49,13 @@ class Forecasts(ForecastCase):
         inputs = [self.read(name).drop(columns=["units", "forecast_scaled_target"]) for name in ["examples", "other"]]
         pd.testing.assert_frame_equal(*inputs, check_exact=True)
 
+    def test_a_model_of_version_0_4_predicts_as_it_did(self):
+        """The archive has a model with a known price, its history with gaps, and what that release predicted."""
+        with tarfile.open(Path(__file__).parent / "released_records" / "forecast.tar.xz") as archive:
+            archive.extractall(self.folder, filter="data")
+        rows = self.forecast("released@1", pd.read_parquet(self.folder / "released.parquet"))
+        pd.testing.assert_frame_equal(rows, self.read("expected.parquet"), check_exact=True)
+
     def test_a_call_in_sql_is_referred_to_sheaf_predict(self):
         for query in (b"SELECT * FROM ML.PREDICT(MODEL sales, TABLE past)", b"SELECT predict('sales', *) FROM past"):
             done = self.sheaf("sql --workers 1 --table past=sales.parquet", codes=range(1, 100), given=query)
@@ -82,7 +92,8 @@ class Forecasts(ForecastCase):
         result = self.fit(
             "monthly", rows, columns=columns, forecast=forecast, split=None, train=LINEAR, predict={"to": "planned"}
         )
-        self.assertEqual((result["forecast"]["frequency"], result["rows"]["validation"]), ("month", 21))
+        # The last 13 of 40 parts are 78 months. Each has three origins, but the first two have one and two.
+        self.assertEqual((result["forecast"]["frequency"], result["rows"]["validation"]), ("month", 3 * 78 - 3))
         np.testing.assert_allclose(self.read("planned")["prediction"], [100, 130, 100], atol=10)
         with self.assertRaisesRegex(AssertionError, "no values of `forecast.known` for the periods after 2019-12-31"):
             self.forecast("monthly", rows.dropna())
