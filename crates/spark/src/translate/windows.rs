@@ -65,6 +65,22 @@ impl Translator<'_> {
         Ok(keys.collect::<SqlResult<Vec<_>>>()?.join(", "))
     }
 
+    /// Rejects an offset of RANGE from a value that has no distances, which DataFusion would take for UNBOUNDED.
+    fn window_sort_keys(&mut self, window: &WindowSpec, scope: Scope<'_>) -> SqlResult<String> {
+        let range = window.frame.as_ref().filter(|frame| !frame.counts_rows);
+        let has_offset = range.is_some_and(|frame| frame.bounds.iter().any(|bound| matches!(bound, FrameBound::Offset(..))));
+        let (true, [key]) = (has_offset, &window.order_by[..]) else { return self.sort_keys(&window.order_by, scope) };
+
+        let value = self.expr(&key.expr, scope)?;
+        if !(value.data_type.is_numeric() || value.data_type.is_temporal() || value.data_type.is_null()) {
+            return reject(
+                "a RANGE frame with an offset must be ordered by a number or a time",
+                "cast the sort key, or use ROWS",
+            );
+        }
+        Ok(format!("{} {}", value.into_sort_key()?.sql, key.options()))
+    }
+
     /// Rejects the extent of a window if Spark measures it on a calendar that differs from that of UTC.
     pub(super) fn check_fixed_length(&self, time: &DataType, amount: i64, unit: &str) -> SqlResult<()> {
         let zone = &self.settings.zone;
@@ -92,7 +108,7 @@ impl Translator<'_> {
             clauses.push(format!("PARTITION BY {}", join_sql(&keys.collect::<SqlResult<Vec<_>>>()?)));
         }
         if !definition.order_by.is_empty() {
-            let mut order = self.sort_keys(&definition.order_by, scope)?;
+            let mut order = self.window_sort_keys(definition, scope)?;
             // The row order of a DataFrame breaks the ties, unless the function treats them as peers.
             let counts_rows = definition.frame.as_ref().is_some_and(|frame| frame.counts_rows);
             let sees_ties = is_listed("lag lead ntile row_number", function)
