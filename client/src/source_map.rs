@@ -9,9 +9,16 @@ use serde::Deserialize;
 /// What a message or a plan can put before a name: the key of a job's tables, and the dialect's prefix of a CTE.
 const QUALIFIERS: [&str; 2] = ["tables.", "cte_"];
 
-/// The sections of a job, as messages name them and as a PySpark program knows them.
-const FRAME_SECTIONS: [(&str, &str); 3] =
-    [("`prepare`", "the DataFrame"), ("`write.prepared`", "the output"), ("write.prepared", "the output")];
+/// The sections and keys of a job, as messages name them and as a PySpark program knows them.
+const FRAME_SECTIONS: [(&str, &str); 7] = [
+    ("`prepare`", "the DataFrame"),
+    ("`write.prepared`", "the output"),
+    ("write.prepared", "the output"),
+    ("`partition_by`", "partitionBy"),
+    ("`replace_where`", "replaceWhere"),
+    ("`schema_mode: merge`", "the option mergeSchema"),
+    ("`schema_mode: overwrite`", "the option overwriteSchema"),
+];
 
 /// The value of the hidden option `--source-map`.
 #[derive(Debug, Clone, Default, Deserialize)]

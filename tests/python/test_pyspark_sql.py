@@ -83,6 +83,10 @@ class Statements(SessionCase):
         self.spark.sql("UPDATE counts SET n = twice(n), note = note || :end -- :end", {"end": "'; --"})
         self.assertEqual(self.spark.table("counts").collect(), [(8, "?'; --")])
 
+    def test_a_range_offset_from_a_string_is_rejected(self):
+        with self.assertRaisesRegex(errors.AnalysisException, "a number or a time"):
+            self.spark.sql("SELECT sum(id) OVER (ORDER BY string(id) RANGE 1 PRECEDING) FROM range(3)").collect()
+
     def test_a_location_can_be_a_parameter(self):
         self.spark.sql("CREATE TABLE placed USING delta LOCATION :path AS SELECT 1 AS id", {"path": "it's $5"})
         self.assertTrue(Path("it's $5/_delta_log").is_dir())
@@ -157,6 +161,11 @@ class Messages(SessionCase):
             with self.assertRaises(errors.PySparkException) as caught:
                 action()
             self.assertEqual((caught.exception.getCondition(), str(caught.exception).count(condition)), (condition, 1))
+
+    def test_a_hint_names_the_option_of_the_writer(self):
+        self.spark.range(1).write.save("narrow", "delta")
+        with self.assertRaisesRegex(errors.AnalysisException, "set the option mergeSchema"):
+            self.spark.range(1).toDF("other").write.save("narrow", "delta", "append")
 
     def test_a_name_that_looks_generated_is_kept(self):
         with self.assertRaisesRegex(errors.AnalysisException, "table_202601"):

@@ -14,6 +14,7 @@ _HELPER_NAMES = {
     FILE_PATH: "(file)",
     "sheaf_row_position": "(row)",
     "sheaf_record_element": "(element)",
+    "has_source_row": "(match)",
     "__query": "(SQL)",
     **{f"__{name}": f"({name})" for name in ("element", "once", "one", "position", "rows", "view", "window", "zipped")},
 }
