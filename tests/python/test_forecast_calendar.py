@@ -48,7 +48,7 @@ class Calendars(ForecastCase):
         for offset in offsets:
             for change in CLOCK_CHANGES[zone or BERLIN] * 6:
                 start = pd.Timestamp(change, tz="UTC").tz_convert(zone)
-                if not name.startswith(("hour", "15min", "6h", "10s")):
+                if name not in ("hour", "15min", "6h", "10s"):
                     start = start.normalize()
                 if isinstance(offset, int):  # a day of the month
                     months = pd.date_range(end=start, periods=length + 18, freq="MS")[random.integers(12) :]
@@ -154,6 +154,15 @@ class Calendars(ForecastCase):
         self.assertIn("not forecast: 3 in 1 of 3 series, such as `2`", warnings)
         _, warnings = self.predict(make_series(pd.date_range("2025-06-01", periods=30).date))
         self.assertIn(f"no holiday after {dates[-1].date()}", warnings)
+
+    def test_closed_horizons_and_unlisted_holidays_are_reported_in_full_tier(self):
+        rows = make_series(*(pd.date_range("2021-12-01", "2021-12-31", freq=code).date for code in "DB"))
+        holidays = pd.DataFrame({"day": pd.to_datetime(["2021-01-01", "2021-12-26"])})
+        self.run_job(rows, {"horizon": 2, "absent": "closed", "holidays": "holidays"}, holidays)
+        future, warnings = self.predict(rows)
+        self.assertEqual(list(future.shop), [0, 0])
+        self.assertIn("closed for the whole horizon, and get no forecast: 1", warnings)
+        self.assertIn("no holiday after 2021-12-26, but is used until 2022-01-02", warnings)
 
     def test_missing_weekends_are_forecast_in_full_tier(self):
         rows = make_series(pd.bdate_range(end="2024-03-01", periods=40).date)

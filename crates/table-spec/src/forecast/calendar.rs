@@ -149,7 +149,7 @@ impl SeriesCalendar {
     /// Returns a warning if `date` is past the anniversary of a holiday that would follow the last listed one.
     pub(super) fn check_holiday_range(&self, date: NaiveDate) -> Option<String> {
         let (last, _) = *self.holidays.last()?;
-        let (recurring, _) = self.holidays.iter().find(|(day, _)| last.abs_diff(*day) < 358)?;
+        let (recurring, _) = self.holidays.iter().find(|(day, _)| last.abs_diff(*day) < 364)?;
         let last = NaiveDate::from_epoch_days(last).filter(|_| date.to_epoch_days() - 365 >= *recurring)?;
         Some(format!(
             "forecast.holidays: the model knows no holiday after {last}, but is used until {date}; add the later ones to the \

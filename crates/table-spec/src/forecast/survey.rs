@@ -293,6 +293,14 @@ impl SeriesSurvey {
         );
         warn(SeriesFact::Unchanged, "held-out rows that are left out of `mase`", "the series had never changed before them");
 
+        let without_forecast = end.series - self.find(SeriesFact::ForecastEnd).map_or(0, |total| total.series);
+        if self.find(SeriesFact::Closed).is_some() && without_forecast > 0 {
+            warnings.push(format!(
+                "forecast: series that are closed for the whole horizon, and get no forecast: {without_forecast}; to reach their \
+                 next open period, train with a longer `forecast.horizon`"
+            ));
+        }
+
         let grid = TimeGrid::new(frequency, settings.zone(), &[end.max * SECOND]);
         let overdue = || self.list(SeriesFact::Due).filter(|due| due.key <= end.max);
         if let Some(oldest) = overdue().min_by_key(|due| due.key) {
