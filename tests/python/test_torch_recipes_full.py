@@ -1,7 +1,9 @@
 """Lightning modules with their own optimizers follow Lightning's `Trainer`, and give one model through faults."""
 
 import json
+import os
 import shutil
+from unittest import mock
 
 from deep_learning import SOURCES, find_interpreter
 from module_case import create_job, create_rows
@@ -27,6 +29,14 @@ def create(name):
     module.net.register_forward_pre_hook(lambda *_: fault_gate.wait())
     return module
 """
+WITHOUT_CUDA = """\
+import json
+loads = json.loads
+def replace_device(*arguments, **options):
+    value = loads(*arguments, **options)
+    return value | {"device": "cpu"} if isinstance(value, dict) and "handler" in value else value
+json.loads = replace_device
+"""
 
 
 class Recipes(RecipeCase):
@@ -39,6 +49,28 @@ class Recipes(RecipeCase):
     def test_a_built_in_setting_is_not_ignored(self):
         with self.assertRaisesRegex(AssertionError, "defines `configure_optimizers`, so this parameter has no effect"):
             self.fit(create_rows(width=64), "torch_recipes:MeanTeacher", {"learning_rate": 0.1})
+
+    def test_whole_blocks_cross_shards_and_the_best_epoch_is_tested(self):
+        rows = create_rows(300, 64).assign(x00=range(300), part=(["train"] * 4 + ["validation", "test"]) * 50)
+        train = {"learning_rate": None, "block": None, "batch_size": 48, "epochs": 9, "drop_last": True}
+        train["early_stopping"] = {"rounds": 2, "monitor": "score", "mode": "max"}
+        sections = {"split": {"column": "part"}, "shard_rows": 32}
+        one, two = (self.fit(rows, "torch_habits:Neighbors", train, workers, **sections) for workers in (1, 2))
+        self.assertEqual((one["model"]["sha256"], one["training"]), (two["model"]["sha256"], two["training"]))
+        logged = one["training"]["logged"]
+        self.assertGreater(logged.pop("met"), 64)
+        self.assertEqual(logged, {"score": 0, "blocks": 3 * (200 // 48), "smallest": 48, "tested": 50})
+
+    def test_a_model_from_a_gpu_is_scored_and_served_without_one(self):
+        # This stands in for a GPU: the subprocess that has one assigned computes on the CPU all the same.
+        (self.folder / "src/sitecustomize.py").write_text(WITHOUT_CUDA)
+        (rows := create_rows(128)).to_parquet(self.folder / "rows.parquet", index=False)
+        self.write("net", **create_job("torch_networks:Perceptron", python={"code": "src", "device": "cuda"}))
+        with mock.patch.dict(os.environ, PYTHONPATH=str(self.folder / "src"), SHEAF_PYTHON_VARIABLES="PYTHONPATH"):
+            accuracy = self.ask("run net.yaml --workers 1 --threads 1 --gpus 0")["metrics"]["train"]["accuracy"]
+        self.assertEqual((self.predict().prediction.astype(int).to_numpy() == rows.y).mean(), accuracy)
+        with self.served("net@production --allow-python") as url:
+            self.assert_serves_the_batch_predictions(url, rows, "probability_0")
 
 
 class RecipeFaults(FaultCase):
