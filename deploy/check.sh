@@ -85,8 +85,8 @@ for version in 1.30 1.37; do
 done
 
 step scripts
-shellcheck --external-sources ./*.sh providers/*.sh ../crates/providers/src/aws/boot.sh \
-  vm/*.sh vm/sheaf-*-watch vm/test/*.sh vm/test/systemctl "$work"/cloud-init*.sh
+shellcheck --external-sources ./*.sh providers/*.sh ../crates/providers/src/aws/boot*.sh \
+  vm/*.sh vm/sheaf-*-watch vm/test/*.sh vm/test/*ctl "$work"/cloud-init*.sh
 
 step prometheus
 promtool check config --syntax-only monitoring/prometheus.yaml

@@ -28,7 +28,7 @@ jobs:
       # The network partition tests drop packets with nftables.
       - run: sudo apt-get update && sudo apt-get install -y nftables
       # The examples of the provider `command` run against Slurm and an SSH server.
-      - run: sudo apt-get install -y slurmctld slurmd slurm-client openssh-server
+      - run: sudo apt-get install -y slurmctld slurmd slurm-client openssh-server debootstrap debian-archive-keyring
       # Other tests install SeaweedFS and Kubernetes from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
       # Workers install the lock files of jobs with uv.

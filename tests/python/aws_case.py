@@ -1,6 +1,7 @@
 """A base class for tests of the provider `aws` against moto."""
 
 import collections
+import copy
 import json
 
 from managed_cluster import (
@@ -12,7 +13,7 @@ from managed_cluster import (
     read_example,
     write_script,
 )
-from mock_aws import SECRET, MockAws
+from mock_aws import SECRET, MockAws, error_response
 
 
 class AwsCase(ManagedClusterCase):
@@ -37,8 +38,45 @@ class AwsCase(ManagedClusterCase):
     def list_workers(self):
         return self.aws.list_instances("sheaf-launch")
 
+    def list_coordinators(self):
+        return self.aws.list_instances("sheaf-settings")
+
+    def read_policy(self, kind):
+        """Returns the name of the role of the `worker`s or `coordinator`s, and the statements of its own policy."""
+        role = next(role["RoleName"] for role in self.iam.list_roles()["Roles"] if role["RoleName"].endswith(kind))
+        return role, self.iam.get_role_policy(RoleName=role, PolicyName="sheaf")["PolicyDocument"]["Statement"]
+
+    def apply(self, codes=(5,)):
+        """Runs `up` without waiting for the coordinators, which makes it exit with 5."""
+        done = self.up(self.file, timeout="0s", codes=codes)
+        self.assertEqual("no time to answer" in done.stderr, done.returncode == 5, done.stderr)
+        return done
+
+    def refuse(self, section, settings, message):
+        file = copy.deepcopy(self.file)
+        file[section] |= settings
+        self.assertIn(message, self.up(file, timeout="0s", codes=(2,)).stderr)
+
+    def interrupt_each_step(self, command=None):
+        """Repeats a command, which fails after each new kind of change has taken effect. Returns those actions."""
+        seen = set()
+
+        def fail_after_each_new_change(action, parameters, execute):
+            response = execute()
+            if (action, *parameters) in seen or action.startswith(("Describe", "Get", "List")):
+                return response
+            seen.add((action, *parameters))
+            return error_response(403, "UnauthorizedOperation")
+
+        original, self.aws.intercept = self.aws.intercept, fail_after_each_new_change
+        while (done := self.sheaf(command, codes=(0, 2)) if command else self.apply((2, 5))).returncode == 2:
+            self.assertIn("UnauthorizedOperation: injected", done.stderr)
+        self.aws.intercept = original
+        return {action for action, *_ in seen}
+
     def count_resources(self):
         owned = {"Filters": [{"Name": "tag-key", "Values": ["sheaf-cluster"]}]}
+        named = {"Key": "Name", "Option": "Contains", "Values": ["sheaf"]}
         resources = {
             "instances": self.aws.list_instances("sheaf-cluster"),
             "volumes": self.ec2.describe_volumes(**owned)["Volumes"],
@@ -47,14 +85,13 @@ class AwsCase(ManagedClusterCase):
             "groups": self.ec2.describe_security_groups()["SecurityGroups"],
             "roles": self.iam.list_roles()["Roles"],
             "profiles": self.iam.list_instance_profiles()["InstanceProfiles"],
-            "parameters": [item for item in self.ssm.describe_parameters()["Parameters"] if "sheaf" in item["Name"]],
+            "parameters": self.ssm.describe_parameters(ParameterFilters=[named])["Parameters"],
             "bundles": self.s3.list_objects_v2(Bucket="lake", Prefix="sheaf/clusters/").get("Contents", []),
         }
         return collections.Counter({kind: len(items) for kind, items in resources.items()})
 
     def check_role(self, expected_action):
         """Asserts that the coordinators' policy names every action that they have called."""
-        role = next(role["RoleName"] for role in self.iam.list_roles()["Roles"] if "coordinator" in role["RoleName"])
-        policy = json.dumps(self.iam.get_role_policy(RoleName=role, PolicyName="sheaf")["PolicyDocument"])
+        policy = json.dumps(self.read_policy("coordinator"))
         self.assertIn(expected_action, self.aws.role_actions)
         self.assertEqual([action for action in self.aws.role_actions if f'"{action}"' not in policy], [])

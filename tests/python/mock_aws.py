@@ -1,7 +1,7 @@
 """A mock of AWS on loopback: moto, behind the checks that it omits, with instances that run their user data.
 
 Requests must match botocore's service models and its signatures. The mock also honors client tokens, returns empty
-first pages, injects faults, and serves the instance metadata.
+first pages, injects faults, and serves the instance metadata and consoles. A host's files belong to its root volume.
 """
 
 import base64
@@ -23,13 +23,14 @@ from managed_cluster import write_script
 from moto.core import DEFAULT_ACCOUNT_ID
 from moto.ec2 import ec2_backends
 from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
-from simulated_hosts import SimulatedHost, start_thread
+from simulated_hosts import SCRIPTS, SimulatedHost, start_thread
 from werkzeug import Request, Response
 from werkzeug.serving import make_server
 from werkzeug.test import Client
 
 REGION = "us-east-1"
 SECRET = "dummy"
+UI_URL = "https://sheaf.test:7480"
 ROLE_KEYS = {"AccessKeyId": "role", "SecretAccessKey": SECRET, "Token": "dummy", "Expiration": "2100-01-01T00:00:00Z"}
 load_model = functools.cache(botocore.session.Session().get_service_model)
 # The two commands of the AWS CLI that the user data runs. A host hides `/usr/local/bin`, where Python may be.
@@ -38,6 +39,12 @@ AWS_CLI = f"""call() {{ curl -sSf --user cli:{SECRET} --aws-sigv4 "$@"; }}
 call aws:amz:{REGION}:ssm "$AWS_ENDPOINT_URL/" -H 'X-Amz-Target: AmazonSSM.GetParameter' \\
   -H 'Content-Type: application/x-amz-json-1.1' -d '{{"WithDecryption": true, "Name": "'"$4"'"}}' |
   sed -E 's/.*"Value": ?"(([^"\\]|[\\].)*)".*/\\1\\n/; s/[\\]n/\\n/g; s/[\\]"/"/g'"""
+# What cloud-init does with a boothook and with a script.
+CLOUD_INIT = """cd "$HOST_FOLDER"
+if grep -qx '#cloud-boothook' user-data; then sh user-data; touch has-booted; fi
+systemctl default
+[ ! -e var/lib/cloud/scripts/per-boot/sheaf ] || var/lib/cloud/scripts/per-boot/sheaf
+[ -e has-booted ] || { touch has-booted; sh user-data; }"""
 
 
 def decode(shape, fields, prefix, is_ec2):
@@ -114,6 +121,8 @@ class MockAws:
         self.violations = []
         self.launches = {}
         self.user_data = {}
+        # With the cache of `root_file_system`, instances boot that system instead of sharing this machine's programs.
+        self.system = None
         self.hosts = {}
         logging.getLogger("werkzeug").setLevel(logging.ERROR)
         self.server = make_server("127.0.0.1", 0, Request.application(self.answer), threaded=True)
@@ -139,6 +148,11 @@ class MockAws:
             return Response(status=200 if self.has_spot_notice else 404)
         if request.path.startswith("/latest/"):
             return Response(json.dumps(ROLE_KEYS) if request.path.endswith("/dummy") else "dummy")
+        if request.path.startswith("/packages/"):
+            files = {file.name: file for file in (self.system / "packages").iterdir()}
+            if not (name := request.path.rpartition("/")[2]):
+                return Response("".join(f'<a href="{name}">{name}</a>' for name in files), mimetype="text/html")
+            return Response(files[name].read_bytes()) if name in files else Response(status=404)
         key, service = re.search(r"Credential=(\w+)/\d+/[\w-]+/(\w+)", request.headers["Authorization"]).groups()
         if service == "s3" or key in ("test", "cli"):
             return self.forward(request, request.get_data())
@@ -162,15 +176,22 @@ class MockAws:
             )
 
     def execute(self, action, parameters, request):
-        if action == "RemoveRoleFromInstanceProfile":
-            try:
-                return self.forward(request, request.get_data())
-            except ValueError:
-                # moto crashes if the profile does not have the role.
-                return error_response(404, "NoSuchEntity")
-        if verb := {"StopInstances": "stop", "StartInstances": "restart"}.get(action):
-            for name in parameters["InstanceIds"]:
-                self.hosts[name].start("systemctl", verb, "sheaf-coordinator.service")
+        name = parameters.get("InstanceId")
+        if action == "GetConsoleOutput":
+            return self.read_console(name)
+        if action in ("AttachVolume", "DetachVolume") or (name and parameters.keys() & {"Value", "InstanceType"}):
+            assert self.backend.get_instance(name).state == "stopped", action
+        if action == "AttachVolume":
+            assert not self.backend.get_instance(name).block_device_mapping
+            assert not self.backend.get_volume(parameters["VolumeId"]).attachment
+        if action == "ModifyInstanceAttribute" and parameters.get("Attribute") == "userData":
+            self.user_data[name] = base64.b64decode(parameters["Value"])
+            assert len(self.user_data[name]) <= 16384
+        if action == "StopInstances":
+            response = self.forward(request, request.get_data())
+            for name in self.hosts.keys() & parameters["InstanceIds"]:
+                self.backend.get_instance(name)._state.name = "stopping"
+            return response
         if action == "DescribeInstances" and "NextToken" not in parameters:
             return Response(f"<{action}Response><reservationSet/><nextToken>rest</nextToken></{action}Response>")
         if action != "RunInstances":
@@ -180,9 +201,18 @@ class MockAws:
             response = self.forward(request, request.get_data())
             assert response.status_code == 200, response.text
             self.launches[token] = parameters, response.text
-            self.user_data[re.search("<instanceId>(.*?)<", response.text)[1]] = base64.b64decode(parameters["UserData"])
+            name = re.search("<instanceId>(.*?)<", response.text)[1]
+            if "UserData" in parameters:
+                self.user_data[name] = base64.b64decode(parameters["UserData"])
         assert self.launches[token][0] == parameters, "IdempotentParameterMismatch"
         return Response(self.launches[token][1])
+
+    def read_console(self, name):
+        log = self.folder / name / "console.log"
+        lines = log.read_text().splitlines() if log.exists() else []
+        text = "".join(f"[ 9.1] cloud-init[7]: {line}\r\n" for line in lines) + "[ OK ] Stopped a unit.\r\n" * 50
+        output = base64.b64encode(text.encode()).decode() if lines else ""
+        return Response(f"<GetConsoleOutputResponse><output>{output}</output></GetConsoleOutputResponse>")
 
     def list_instances(self, tag):
         with self.lock:
@@ -194,27 +224,42 @@ class MockAws:
             self.backend.terminate_instances([instance.id])
 
     def update_hosts(self):
-        """Boots new instances, destroys terminated ones, and terminates those that have powered off."""
+        """Boots new instances, shuts down stopped and terminated ones, and terminates those that have powered off."""
         running = {item.id: item for item in self.list_instances("sheaf-cluster") if item.id in self.user_data}
         for name in self.hosts.keys() - running.keys():
-            if self.backend.get_instance(name).state == "terminated":
-                self.hosts.pop(name).destroy()
+            state = self.backend.get_instance(name).state
+            if state == "stopping":
+                self.hosts[name].start("systemctl", "stop", "sheaf-coordinator.service").wait()
+            self.hosts.pop(name).destroy()
+            with self.lock:
+                if self.backend.get_instance(name).state == "stopping":
+                    self.backend.stop_instances([name])
         for name, instance in running.items():
             if name not in self.hosts:
-                self.hosts[name] = self.boot(instance)
+                with self.lock:
+                    if instance.state == "running":
+                        self.hosts[name] = self.boot(instance)
             elif (self.folder / name / "powered-off").exists():
                 self.terminate(instance)
 
     def boot(self, instance):
-        user_data = self.user_data[instance.id]
-        assert set(re.findall(r"https?://[\w.:-]+", user_data.decode())) == {self.url}
+        user_data = self.user_data[instance.id].decode()
+        assert set(re.findall(r"https?://[\w.:-]+", user_data)) - {UI_URL} == {self.url}
+        [disk] = instance.block_device_mapping.values()
+        if not (self.folder / instance.id).exists():
+            (self.folder / instance.id).symlink_to(disk.volume_id)
         interface = instance.nics[0]
-        host = SimulatedHost(self.folder / instance.id, interface.private_ip_address, self.server.port)
+        host = SimulatedHost(self.folder / disk.volume_id, interface.private_ip_address, self.server.port)
         # The Elastic IP addresses of moto are loopback addresses.
         for address in self.backend.addresses:
             if address.eni is interface:
                 host.forward(socket.create_server((address.public_ip, 7433)), (interface.private_ip_address, 7433))
+        script = host.folder / "user-data"
+        if self.system:
+            script.write_text(user_data)
+            host.start(SCRIPTS / "fresh-root.sh", self.system / "root", instance.id, f"{self.url}/packages")
+            return host
         write_script(host.folder / "bin/aws", AWS_CLI)
-        (host.folder / "user-data").write_bytes(user_data)
-        host.start("env", *self.boot_variables, "sh", host.folder / "user-data")
+        script.write_text(re.sub("/var/lib/cloud|/opt/sheaf", rf"{host.folder}\g<0>", user_data))
+        host.start("env", *self.boot_variables, "sh", "-c", CLOUD_INIT)
         return host

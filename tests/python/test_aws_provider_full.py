@@ -21,13 +21,13 @@ class AwsProvider(AwsCase):
         self.file["coordinators"]["count"] = 1
         self.file["shutdown_after_idle"] = "30s"
         self.enterContext(repeating(self.aws.update_hosts))
-        self.up(self.file)
+        self.up(self.file, "--no-trial")
         self.sheaf("roles grant ada viewer --namespace *")
         [coordinator] = self.aws.list_instances("sheaf-settings")
         wait_for((self.folder / coordinator.id / "sheaf-coordinator.service.exit").exists)
         wait_for(lambda: coordinator.state == "stopped")
         self.check_role("ec2:StopInstances")
-        self.up(self.file)
+        self.up(self.file, "--no-trial")
         self.assertIn("ada", self.sheaf("roles list").stdout)
         self.down()
 
@@ -49,7 +49,7 @@ class AwsProvider(AwsCase):
         self.aws.intercept = refuse_all_but_one_pool
         self.file["aws"]["subnets"] = [subnet["SubnetId"] for subnet in self.ec2.describe_subnets()["Subnets"][:2]]
         self.enterContext(repeating(self.aws.update_hosts))
-        self.up(self.file)
+        self.up(self.file, "--no-trial")
         self.assertEqual(self.list_workers(), foreign)
         self.check_job("s3://lake/data/rows.csv")
         wait_for(lambda: self.list_workers() == foreign)
@@ -68,7 +68,7 @@ class AwsProvider(AwsCase):
         self.file["aws"]["private"] = True
         self.aws.boot_variables = ["SHEAF_HEALTH_FAILURES=3"]
         self.enterContext(repeating(self.aws.update_hosts))
-        self.up(self.file)
+        self.up(self.file, "--no-trial")
         self.wait_for_workers(1)
         [first] = self.list_workers()
         self.aws.has_spot_notice = True
@@ -86,38 +86,47 @@ class AwsProvider(AwsCase):
 
     def test_up_and_down_continue_after_each_interruption(self):
         before = self.count_resources()
-        seen = set()
-
-        def fail_after_each_new_change(action, parameters, execute):
-            response = execute()
-            if action in seen or action.startswith(("Describe", "Get")):
-                return response
-            seen.add(action)
-            return error_response(403, "UnauthorizedOperation")
-
-        self.aws.intercept = fail_after_each_new_change
-        # The header of an x86-64 executable selects the default image. Nothing boots, so a complete `up` exits with 5.
-        (self.folder / "program").write_bytes(b"\x7fELF".ljust(18, b"\0") + b"\x3e\0")
         del self.file["aws"]["image"]
         self.file["coordinators"]["count"] = 1
-        while (done := self.up(self.file, timeout="1ms", codes=(2, 5))).returncode == 2:
-            self.assertIn("UnauthorizedOperation: injected", done.stderr)
+        self.assertIn("RunInstances", self.interrupt_each_step())
         self.assertEqual(self.count_resources() - before, dict.fromkeys(before, 1) | {"roles": 2, "profiles": 2})
 
-        seen.add("RevokeSecurityGroupIngress")
         self.file["aws"]["clients"] = ["198.51.100.0/24"]
-        self.up(self.file, timeout="1ms", codes=(5,))
+        self.apply()
         groups = json.dumps(self.ec2.describe_security_groups()["SecurityGroups"])
         self.assertTrue("198.51.100.0/24" in groups and "203.0.113.7" not in groups)
-        self.file["workers"]["max"] += 1
-        self.assertIn("only `aws.clients` can change", self.up(self.file, codes=(2,)).stderr)
 
         self.aws.intercept = lambda action, parameters, execute: Response(execute().text.replace("123456", "654321"))
         self.assertIn("switch back", self.sheaf("cluster down --yes", codes=(2,)).stderr)
-        self.aws.intercept = fail_after_each_new_change
-        while (done := self.sheaf("cluster down --yes", codes=(0, 2))).returncode == 2:
-            self.assertIn("UnauthorizedOperation: injected", done.stderr)
+        self.assertIn("DeleteVolume", self.interrupt_each_step("cluster down --yes"))
         self.assertEqual(self.count_resources(), before)
+
+    def test_routes_are_checked(self):
+        vpc = self.ec2.describe_vpcs()["Vpcs"][0]["VpcId"]
+        subnet = self.ec2.create_subnet(VpcId=vpc, CidrBlock="172.31.200.0/24", AvailabilityZone="us-east-1a")
+        subnet = subnet["Subnet"]["SubnetId"]
+        self.file["aws"]["subnets"] = [subnet]
+        self.file["coordinators"]["count"] = 1
+        self.refuse("aws", {}, "has no route to S3")
+
+        table = self.ec2.create_route_table(VpcId=vpc)["RouteTable"]["RouteTableId"]
+        self.ec2.associate_route_table(RouteTableId=table, SubnetId=subnet)
+        route = {"RouteTableId": table, "DestinationCidrBlock": "0.0.0.0/0"}
+        nat = self.ec2.create_nat_gateway(SubnetId=subnet)["NatGateway"]
+        self.ec2.create_route(**route, NatGatewayId=nat["NatGatewayId"])
+        self.refuse("aws", {}, "set `aws.private: true`")
+
+        self.ec2.delete_route(**route)
+        gateway = self.ec2.create_internet_gateway()["InternetGateway"]
+        self.ec2.create_route(**route, GatewayId=gateway["InternetGatewayId"])
+        self.refuse("aws", {}, "set `aws.public_workers: true`")
+        self.file["aws"]["public_workers"] = True
+        self.refuse("aws", {"private": True}, "cannot reach S3, EC2 and SSM")
+
+        self.enterContext(repeating(self.aws.update_hosts))
+        self.up(self.file)
+        *_, (worker, _) = self.aws.launches.values()
+        self.assertTrue(worker["NetworkInterfaces"][0]["AssociatePublicIpAddress"])
 
     def start_coordinator(self, workers):
         """Starts a coordinator with `--autoscale` on the test's own host."""

@@ -390,6 +390,18 @@ fn provider_aws_from_up_to_down() {
 
 #[test]
 #[ignore = "full tier"]
+fn provider_aws_changes_upgrades_and_restores() {
+    passes_with(cloud_python(), "test_aws_changes_full");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn provider_aws_boots_a_fresh_system() {
+    passes_with(cloud_python(), "test_aws_boot_full");
+}
+
+#[test]
+#[ignore = "full tier"]
 fn successful_jobs_survive_a_power_failure() {
     passes("test_power_failure_full");
 }
