@@ -153,6 +153,13 @@ class Habits(unittest.TestCase):
         with self.assertRaisesRegex(UserError, "exported but not scored"):
             predict(training)
 
+    def test_a_loss_that_needs_gradients_trains_without_being_evaluated(self):
+        def compute_loss(self, x, y):
+            [slopes] = torch.autograd.grad(self(x.requires_grad_()).sum(), x, create_graph=True)
+            return slopes.square().sum(1).mean()
+
+        self.assert_warns(self.follow(define(compute_loss=compute_loss), epochs=1)[0], "its loss is not evaluated")
+
     def test_mixed_precision(self):
         settings = {"definition": {"uses_bfloat16": True}, "options": {"block": 32}, "epochs": 1}
         training, _ = self.follow("torch_habits:Classifier", precision="bf16-mixed", **settings)

@@ -422,6 +422,10 @@ class TorchAdapter(NetworkAdapter):
             self._keep(record)
         return self._sum_training_loss(batch) if loss is None else (loss * rows, rows)
 
+    def can_evaluate(self) -> bool:
+        """Returns whether a step of the module works in evaluation mode."""
+        return self.evaluation_step == "validation_step" or "only_trains" not in self.conventions
+
     def _sum_training_loss(self, batch: Batch) -> tuple[float, float]:
         if "only_trains" in self.conventions:
             return 0, 0
@@ -452,6 +456,8 @@ class TorchAdapter(NetworkAdapter):
         return (name_outputs if self.has_steps else to_arrays)(self._score(batch))
 
     def sum_metrics(self, batch: Batch) -> dict[str, tuple[float, float]]:
+        if not self.can_evaluate():
+            return {"loss": (0, 0)}
         if self.has_steps:
             with self.run_block("validation", batch) as record:
                 result = self.run_step(batch, self.evaluation_step)

@@ -160,7 +160,7 @@ def _try_scorer(network: Any, batch: Batch, scorer: list[str]) -> Any:
 
 def _choose_scorer(network: Any, batch: Batch) -> None:
     module, is_custom, step = network.module, network.schema.task == "custom", network.evaluation_step
-    layers = _list_called_layers(network, batch)
+    layers = _list_called_layers(network, batch) if network.can_evaluate() else []
     of_forward = [["forward", "x"], *[["layer", ""]] * ("" in layers)]
     own = [["predict_step", "x"], ["predict_step", "batch"]] * defines(module, "predict_step")
     # The layers within a `forward` that the step calls are no substitute for it.
@@ -245,14 +245,18 @@ def plan_scoring(network: Any, batch: Batch) -> bool:
     inputs, loader = network.decoder.select_inputs(batch), network.loader
     if network.has_steps or loader.collate:
         network.conventions["placeholders"] = {name: _describe_target(batch[name]) for name in network.decoder.targets}
-    if network.evaluation_step == "validation_step":
+    if network.has_steps:
         try:
             with network.run_block("validation", batch):
                 network.compute_loss(batch, is_training=False)
         except Exception as error:
             # `training_step` may need gradients or a whole batch, so it cannot supply a missing validation loss.
             network.conventions["only_trains"] = type(error).__name__
-    if network.has_steps:
+            if network.evaluation_step == "training_step":
+                network.warnings.append(
+                    f"in evaluation mode, `training_step` fails with {error!r}, so its loss is not evaluated; "
+                    "define `validation_step`"
+                )
         _choose_scorer(network, batch)
     elif defines(network.module, "predict_step") and network.schema.task != "custom":
         network.warnings.append(_USES_FORWARD)
