@@ -19,11 +19,17 @@ case $action in
     script=$(mktemp)
     trap 'rm "$script"' EXIT
     sh "$(dirname "$0")/boot-script.sh" azure "$@" >"$script"
-    # No failure has the exit code 75, because even a lack of capacity can leave a machine or its interface.
     # shellcheck disable=SC2086 # The options are split at spaces.
-    azure vm create --name "$name" ${VM_OPTIONS:-} --subnet "$VM_SUBNET" --public-ip-address '' --nsg '' \
+    if ! output=$(azure vm create --name "$name" ${VM_OPTIONS:-} --subnet "$VM_SUBNET" --public-ip-address '' --nsg '' \
       --os-disk-delete-option Delete --nic-delete-option Delete --custom-data "$script" \
-      --tags "sheaf-cluster=$SHEAF_CLUSTER_ID" "sheaf-launch=$SHEAF_LAUNCH_ID" --output none
+      --tags "sheaf-cluster=$SHEAF_CLUSTER_ID" "sheaf-launch=$SHEAF_LAUNCH_ID" --output none 2>&1); then
+      printf '%s\n' "$output" >&2
+      # What a failed deployment leaves must not look like a booting machine. After 75, the coordinator removes it.
+      case $output in
+        *Allocation* | *SkuNotAvailable* | *[Qq]uota*) exit 75 ;;
+        *) sh "$0" terminate; exit 1 ;;
+      esac
+    fi
     azure vm boot-diagnostics enable --name "$name" --output none
     echo "virtual machine $name"
     ;;

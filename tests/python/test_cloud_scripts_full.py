@@ -84,7 +84,7 @@ class CloudScripts(ManagedClusterCase):
         self.assertIn("please log in", self.up(file, codes=(1,)).stderr)
 
         (self.cloud / "offline").rename(self.cloud / "full")
-        self.assertIn(refusal, self.up(file, codes=(1,)).stderr)
+        self.assertRegex(self.up(file, codes=(1,)).stderr, f"(?s)no capacity: .*{refusal}")
         self.down()
         self.assertEqual(self.list_resources(), before)
         (self.cloud / "full").unlink()
