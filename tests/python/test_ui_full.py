@@ -58,6 +58,27 @@ class Browser(BrowserCase):
         self.assertEqual(worker.wait(timeout=120), 0)
         expect(self.page.get_by_role("row", name="spare")).to_have_count(0)
 
+    def test_a_failed_launch_and_a_spent_budget_stand_out(self):
+        page, file = self.page, self.folder / "fleet.yaml"
+        workers = {"min": 1, "max": 1, "price_per_hour": 3600, "monthly_spending_limit": 1e6}
+        file.write_text(json.dumps({"provider": "local", "workers": workers | {"setup": [f"echo '{MARKUP}'; false"]}}))
+        with UiCluster(self.folder, options=f"--autoscale {file} --worker-price 3600") as cluster:
+            [link] = cluster.find_links()
+            page.goto(link)
+            page.get_by_role("link", name="Cluster").click()
+            page.get_by_role("link", name="Machines").click()
+            page.get_by_text("Last log lines").last.click()
+            expect(page.locator("details[open]")).to_contain_text(MARKUP)
+            expect(page.locator("#markup")).to_have_count(0)
+
+            cluster.add_worker("")
+            cluster.run(f"namespaces create default --allow {self.folder} --monthly-budget 0.001")
+            cluster.finish(cluster.submit("small.yaml"))
+            page.get_by_role("link", name="Usage").click()
+            expect(page.get_by_role("row", name="exhausted").locator("progress.bad")).to_be_visible()
+            expect(page.get_by_text("Total cost")).to_be_visible()
+            page.close()
+
     def test_run_a_query(self):
         page = self.page
         page.get_by_role("link", name="SQL").click()

@@ -65,7 +65,7 @@ const launchState = (launch) => [
 function spendingMeter(cost, limit) {
   if (!limit) return null;
   if ((cost ?? 0) < limit) return meter(cost, limit, money(limit));
-  return meter(limit, limit, [badge("spent", "bad"), " ", money(limit)], "bad");
+  return meter(limit, limit, [badge("exhausted", "bad"), " ", money(limit)], "bad");
 }
 
 export const Machines = () =>
