@@ -38,8 +38,9 @@ fn service_account(plan: &ClusterPlan) -> &String {
     plan.file.kubernetes.service_account.as_ref().unwrap_or(&plan.id)
 }
 
+/// Returns a stream of objects. `kubectl` would validate a `List` itself, instead of asking the server.
 fn format_list(items: &[Value]) -> String {
-    json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
+    Vec::from_iter(items.iter().map(Value::to_string)).join("\n")
 }
 
 pub(super) fn format_objects(plan: &ClusterPlan) -> Result<String, ProviderError> {
