@@ -86,6 +86,7 @@ fn examples_without_a_leak_raise_no_alarm() {
             let result = sheaf.run_job("job.yaml", "store", &["--workers", "1"]).json();
             let check = result["checks"].as_array().unwrap().iter().find(|check| check["name"] == "no_look_ahead").unwrap();
             assert!(check["passed"] == true && check["rows"].as_u64() > Some(0), "{name}, seed {seed}: {check}");
+            assert!(!result["warnings"].to_string().contains("later values"), "{}", result["warnings"]);
         }
     }
 }

@@ -3,6 +3,8 @@
 use arrow::datatypes::Schema;
 use serde_json::json;
 use sheaf_errors::JobError;
+use sheaf_job::Job;
+use sheaf_job::checks::no_look_ahead;
 use sheaf_job::forecast::{COLUMN_PREFIX, ForecastSpec};
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_sql::sql::PlannedQuery;
@@ -39,13 +41,11 @@ pub(crate) fn check_series_columns(forecast: &ForecastSpec, series: &Schema) -> 
 
 /// Rejects known columns that the query computes from the target after the origin. Returns warnings about other columns
 /// that may read those values.
-pub(crate) fn check_target_leakage(
-    forecast: &ForecastSpec,
-    ignored: &[String],
-    query: &PlannedQuery,
-) -> Result<Vec<String>, JobError> {
+pub(crate) fn check_target_leakage(forecast: &ForecastSpec, job: &Job, query: &PlannedQuery) -> Result<Vec<String>, JobError> {
     let target = &forecast.target;
     let horizon = forecast.examples.horizon;
+    // The look-ahead check compares values, so it also knows which branch of a CASE a parameter selects.
+    let is_checked = job.checks.iter().any(|check| check.rule.kind == no_look_ahead::NAME);
     let mut warnings = Vec::new();
     for (name, reach) in trace_target_reach(&query.plan, target, horizon as u64) {
         match (forecast.known.contains(&name), reach) {
@@ -59,7 +59,7 @@ pub(crate) fn check_target_leakage(
                 "forecast.known: `{name}` is computed from the same table columns as the target `{target}`; unless it reads only \
                  targets that are at least {horizon} periods older than its row, the backtests are too optimistic"
             )),
-            (false, TargetReach::Future) if !ignored.contains(&name) => warnings.push(format!(
+            (false, TargetReach::Future) if !is_checked && !job.columns.ignore.contains(&name) => warnings.push(format!(
                 "forecast: `{name}` is computed from later values of the target `{target}`, so the backtests are too optimistic; \
                  end its window at the current row, or list it in `columns.ignore`"
             )),

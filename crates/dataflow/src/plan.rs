@@ -219,7 +219,7 @@ async fn plan_once(
     }
     query.warnings.extend(adaptation.warnings);
     if let Some(forecast) = forecast {
-        let warnings = crate::forecast::check_target_leakage(forecast, &job.columns.ignore, &query)?;
+        let warnings = crate::forecast::check_target_leakage(forecast, job, &query)?;
         query.warnings.extend(warnings);
     }
     if query.tables.is_empty() && !job.may_write_nothing() {
