@@ -74,7 +74,8 @@ class LogRecovery(FaultCase):
             cluster.add_worker()
             cluster.add_worker()
             hold = cluster.root / "hold"
-            hold.write_text(f"train {steps}")
+            # Each epoch of 12 batches also has a step that starts it, and one that ends it.
+            hold.write_text(f"train {steps + 2 * ((steps - 1) // 12) + 1}")
             with cluster.blocked_job(path) as (job, worker, _):
                 cluster.kill(worker)
                 cluster.add_worker()

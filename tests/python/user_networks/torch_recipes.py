@@ -79,7 +79,8 @@ class Autoencoder(Unsupervised):
         return functional.mse_loss(self.decoder(self(x)), x)
 
     def configure_optimizers(self):
-        optimizer = torch.optim.RMSprop(self.parameters(), 0.003, momentum=0.5)
+        # With the default `eps`, the first step magnifies the rounding error of a gradient that is nearly zero.
+        optimizer = torch.optim.RMSprop(self.parameters(), 0.003, eps=1e-5, momentum=0.5)
         plateau = lr_scheduler.ReduceLROnPlateau(optimizer, patience=0, threshold=0.5)
         return {"optimizer": optimizer, "lr_scheduler": plateau, "monitor": "val_loss"}
 
