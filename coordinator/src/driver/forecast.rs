@@ -18,9 +18,10 @@ use crate::validate::output_sections::plan_rows_to_score;
 use crate::validate::stops_early;
 
 /// A table with fewer rows gets several origins per row, up to about this many examples.
-const MIN_EXAMPLES: u64 = 30_000;
-/// The same for the job of a model from before version 0.5.
-const LEGACY_MIN_EXAMPLES: u64 = 100_000;
+const MIN_EXAMPLES: u64 = 100_000;
+/// With the robust features and a short horizon, there are fewer steps to learn, and this many examples suffice.
+const SHORT_HORIZON_EXAMPLES: u64 = 30_000;
+const MAX_SHORT_HORIZON: usize = 24;
 /// With few series, the automatic validation period is lengthened to hold this many rows.
 const MIN_VALIDATION_ROWS: u64 = 300;
 
@@ -98,7 +99,8 @@ async fn resolve(driver: &mut JobDriver, job: &Job, series: &CheckedRows) -> Res
 
     let cutoffs = if let Some(SplitSpec::Time(split)) = &job.split { list_cutoffs(split) } else { Vec::new() };
     let settings = &mut job.forecast.as_mut().ok_or_else(|| ExecutionError::internal("the job is not a forecast"))?.examples;
-    let examples = if settings.method.is_some() { MIN_EXAMPLES } else { LEGACY_MIN_EXAMPLES };
+    let needs_few = settings.method.is_some() && settings.horizon <= MAX_SHORT_HORIZON;
+    let examples = if needs_few { SHORT_HORIZON_EXAMPLES } else { MIN_EXAMPLES };
     let origins_per_row = (examples / (sizes.values - sizes.series).max(1)).max(1) as usize;
     settings.selection = ExampleSelection::History { origins_per_row, cutoffs };
     if let Some(method) = &mut settings.method {
