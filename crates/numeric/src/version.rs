@@ -36,5 +36,6 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
      before; linear SVMs start from a sample of a large table; their probabilities and bisecting k-means differ in their last \
      bits; joins with small tables of long values are materialized; Delta tables keep the order of the rows in their files, \
      and without a key their rows are identified by content; some comparisons of decimals with literals were wrong before, \
-     and so was a CASE or UNION of integers and fractions",
+     and so was a CASE or UNION of integers and fractions; forecasts have new features, a calendar and rolling origins; \
+     intervals follow the target transform; `torch` and `keras` shuffle shards and keep blocks whole",
 ];
