@@ -19,30 +19,6 @@ pub fn code_blocks<'a>(page: &'a str, kind: &'a str) -> impl Iterator<Item = &'a
     page.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(kind))
 }
 
-/// Returns each command that follows a `$` prompt in the page's `console` blocks, with the lines of output below it.
-///
-/// # Panics
-/// If output precedes the first command.
-pub fn extract_transcript(page: &str) -> Vec<(&str, Vec<&str>)> {
-    let mut transcript: Vec<(&str, Vec<&str>)> = Vec::new();
-    for line in code_blocks(page, "console\n").flat_map(str::lines) {
-        match line.strip_prefix("$ ") {
-            Some(command) => transcript.push((command, Vec::new())),
-            None => transcript.last_mut().expect("a command should precede its output").1.push(line),
-        }
-    }
-    transcript
-}
-
-/// Returns whether a command printed the lines that a page shows, in which `...` stands for any number of lines.
-pub fn output_matches(shown: &[&str], printed: &[&str]) -> bool {
-    match shown.split_first() {
-        None => printed.is_empty(),
-        Some((&"...", rest)) => (0..=printed.len()).any(|skipped| output_matches(rest, &printed[skipped..])),
-        Some((line, rest)) => printed.first() == Some(line) && output_matches(rest, &printed[1..]),
-    }
-}
-
 /// Links the binary under test as `bin/sheaf` in a directory.
 ///
 /// # Panics

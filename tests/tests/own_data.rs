@@ -1,66 +1,11 @@
-//! Onboarding with a user's own files: the commands of `docs/guides/own-data.md` print the output that it shows, and the
-//! jobs that `sheaf init` generates run without changes.
+//! Onboarding with a user's own files: the jobs that `sheaf init` generates run without changes.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt::Write as _;
 
 use arrow::datatypes::{DataType, TimeUnit};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use sheaf_tests::cluster::NodeProcess;
-use sheaf_tests::process::{run_to_completion, wait_for};
-use sheaf_tests::tools::probe_or_skip;
-use sheaf_tests::{SheafRunner, doc_commands};
-
-const PAGE: &str = include_str!("../../docs/guides/own-data.md");
-const SHOWN_ADDRESS: &str = "127.0.0.1:8080";
-
-#[test]
-fn the_page_on_own_data_ends_in_predictions() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    doc_commands::install_binary(crate::program(), folder);
-    std::fs::write(folder.join("sales.csv"), include_str!("../../docs/guides/sales.csv")).unwrap();
-    std::fs::write(folder.join("new.csv"), doc_commands::code_blocks(PAGE, "csv\n").next().unwrap()).unwrap();
-    let transcript = doc_commands::extract_transcript(PAGE);
-    assert!(transcript.last().unwrap().0.contains("/invocations"), "{transcript:#?}");
-
-    // The server chooses a free port, which later commands use.
-    let mut address = "127.0.0.1:0".to_owned();
-    let mut server: Option<NodeProcess> = None;
-    for (line, shown) in transcript {
-        if line.starts_with("curl ") && !probe_or_skip("curl --version", "the tutorial's request needs curl") {
-            continue;
-        }
-        let line = line.replace(SHOWN_ADDRESS, &address);
-        let mut command = doc_commands::shell_command(folder, &format!("exec {}", line.trim_end_matches(" &")));
-        command.env("no_proxy", "127.0.0.1");
-
-        let output = if line.ends_with(" &") {
-            let process = server.insert(NodeProcess::start(&line, command, &folder.join("server.log")));
-            address = wait_for("the server to listen", || {
-                assert!(process.exit_status().is_none(), "{}", process.read_log());
-                let log = process.read_log();
-                let (_, rest) = log.split_once("listening on http://")?;
-                rest.split_once('\n').map(|(bound, _)| bound.to_owned())
-            });
-            process.read_log().replace(&address, SHOWN_ADDRESS)
-        } else {
-            run_to_completion(command).succeeded().stdout
-        };
-
-        let printed: Vec<&str> = output.trim_end().lines().map(str::trim_end).collect();
-        assert!(doc_commands::output_matches(&shown, &printed), "`{line}` printed:\n{output}\nThe page shows: {shown:#?}");
-    }
-}
-
-#[test]
-fn shown_output_may_omit_lines_only_at_an_ellipsis() {
-    let printed = ["a", "b", "c"];
-    assert!(doc_commands::output_matches(&["...", "b", "..."], &printed));
-    for shown in [["a", "b"], ["a", "c"], ["...", "b"], ["b", "..."], ["...", "d"]] {
-        assert!(!doc_commands::output_matches(&shown, &printed), "{shown:?}");
-    }
-}
+use sheaf_tests::SheafRunner;
 
 #[test]
 fn generated_job_for_several_tables_runs_unchanged() {

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod full_tier;
+mod managed_clusters;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-use sheaf_tests::python::{browser_python, cloud_python, conda_python_or_skip, connect_python, notebook_python};
+use sheaf_tests::python::{browser_python, conda_python_or_skip, connect_python, notebook_python};
 use sheaf_tests::tools::report_skip;
 
 /// Returns the directories of the product's tests and of the package's tests.
@@ -109,6 +110,11 @@ fn the_command_server_scores_like_a_new_process() {
 #[test]
 fn documentation_examples_run() {
     passes("test_pages");
+}
+
+#[test]
+fn tutorials_print_the_output_that_they_show() {
+    passes_with(connect_python(), "test_tutorials");
 }
 
 #[test]
@@ -574,16 +580,6 @@ fn similarity_joins_find_close_pairs() {
 }
 
 #[test]
-fn autoscaling_usage_and_budgets() {
-    passes("test_autoscaling");
-}
-
-#[test]
-fn outdated_workers_failed_launches_and_spending_limits() {
-    passes("test_fleet");
-}
-
-#[test]
 fn python_code_on_a_standing_cluster() {
     passes("test_python_cluster");
 }
@@ -639,33 +635,8 @@ fn a_browser_shows_a_job() {
 }
 
 #[test]
-fn provider_local_from_up_to_down() {
-    passes("test_cluster_up");
-}
-
-#[test]
-fn cluster_rollback_and_restore() {
-    passes("test_cluster_changes");
-}
-
-#[test]
 fn databases_are_extracted_exactly_and_once() {
     passes_with_conda("databases", "test_databases");
-}
-
-#[test]
-fn provider_aws_launches_a_worker() {
-    passes_with(cloud_python(), "test_aws_provider");
-}
-
-#[test]
-fn provider_kubernetes_launches_a_worker() {
-    passes_with_conda("kubernetes", "test_kubernetes_provider");
-}
-
-#[test]
-fn only_dead_or_own_files_are_deleted() {
-    passes("test_deletion");
 }
 
 #[test]
@@ -693,7 +664,12 @@ fn every_python_test_module_is_run() {
         if let Some(module) = name.strip_suffix(".py").filter(|module| module.starts_with("test_")) {
             let argument = format!("\"{module}\");");
             assert!(
-                concat!(include_str!("python.rs"), include_str!("python/full_tier.rs")).contains(&argument),
+                concat!(
+                    include_str!("python.rs"),
+                    include_str!("python/full_tier.rs"),
+                    include_str!("python/managed_clusters.rs")
+                )
+                .contains(&argument),
                 "add a test that runs {module}"
             );
         }
