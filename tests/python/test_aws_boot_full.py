@@ -34,7 +34,7 @@ class FreshSystem(AwsCase):
         self.add_state("s3://lake/data/rows.csv")
 
         self.file["workers"] |= {
-            "environment": {"TEXT": TEXT, "PIP_NO_INDEX": 1, "PIP_FIND_LINKS": f"{self.aws.url}/packages/"},
+            "environment": {"TEXT": TEXT, "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": f"{self.aws.url}/packages/"},
             "setup": ['printf %s "$TEXT" >/opt/text'],
             "python": {"packages": ["inflection>=0.5"]},
         }

@@ -20,6 +20,9 @@ class ClusterChanges(LocalClusterCase):
             ({"coordinators": self.coordinators | {"extra_hosts": ["a:1"]}}, "without ports"),
             ({"workers": self.workers | {"arguments": ["--allow-pyton"]}}, "'--allow-python'"),
             ({"workers": self.workers | {"environment": {"A B": "c"}}}, "not a variable name"),
+            ({"workers": self.workers | {"environment": {"ACCOUNT": 7}}}, "in quotes"),
+            ({"workers": self.workers | {"monthly_spending_limit": None}}, "has no value"),
+            ({"workers": self.workers | {"python": None}}, "has no value"),
             ({"allow": ["missing"]}, "no such directory"),
             ({"ui": {"url": "http://127.0.0.1"}}, "set `ui.url`"),
         ]:

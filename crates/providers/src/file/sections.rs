@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::units::{read_duration, read_optional_duration, read_optional_size, read_variables, write_duration};
+use super::units::{read_duration, read_optional_duration, read_optional_size, read_present, read_variables, write_duration};
 
 /// The section `workers`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct WorkerPool {
     /// The price of one worker.
     pub price_per_hour: Option<f64>,
     /// The cost of all workers in a calendar month at which the launched ones are terminated.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "read_present")]
     pub monthly_spending_limit: Option<f64>,
     /// A worker's `--threads`.
     pub threads: Option<u32>,
@@ -40,7 +40,7 @@ pub struct WorkerPool {
     /// Shell commands that run before each worker starts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) setup: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "read_present")]
     pub(crate) python: Option<PythonSettings>,
     /// EC2 instance types, in order of preference.
     pub(crate) types: Vec<String>,

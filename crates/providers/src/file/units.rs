@@ -30,7 +30,12 @@ pub(super) fn write_duration<T: Copy + Into<Option<Duration>>, S: Serializer>(va
     duration.map(|duration| format!("{}s", duration.as_secs_f64())).serialize(output)
 }
 
-/// Reads environment variables, whose values need no quotes if they are numbers.
+/// Reads an optional key that must have a value if it is there, because its author expects it to have an effect.
+pub(super) fn read_present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(input: D) -> Result<Option<T>, D::Error> {
+    Option::<T>::deserialize(input)?.map(Some).ok_or_else(|| D::Error::custom("the key has no value; give it one, or remove it"))
+}
+
+/// Reads environment variables.
 pub(super) fn read_variables<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {
     let mut variables = BTreeMap::new();
     for (name, value) in BTreeMap::<String, Value>::deserialize(input)? {
@@ -38,11 +43,11 @@ pub(super) fn read_variables<'de, D: Deserializer<'de>>(input: D) -> Result<BTre
         if !has_valid_start || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             return Err(D::Error::custom(format!("`{name}` is not a variable name; use letters, digits and underscores")));
         }
-        // YAML would turn the version 3.10 into 3.1.
-        if !(value.is_string() || value.is_i64() || value.is_boolean()) {
+        // YAML would turn the version 3.10 into 3.1, the account 007 into 7, and True into true.
+        let Value::String(text) = value else {
             return Err(D::Error::custom(format!("put the value of `{name}` in quotes")));
-        }
-        variables.insert(name, scalar_text(&value));
+        };
+        variables.insert(name, text);
     }
     Ok(variables)
 }
