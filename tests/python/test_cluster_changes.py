@@ -14,6 +14,10 @@ class ClusterChanges(LocalClusterCase):
         coordinator = self.find_processes("coordinator")
         self.workers["max"] = 2
         self.assertIn("workers.max: 1 -> 2", self.up(self.file, "--dry-run").stdout)
+        secrets = {"setup": ["echo hunter2"], "python": {"packages": ["--index-url=https://ada:hunter2@127.0.0.1"]}}
+        webhook = self.coordinators | {"arguments": ["--alerts", "https://127.0.0.1/hunter2"]}
+        output = self.up(self.file | {"workers": self.workers | secrets, "coordinators": webhook}, "--dry-run").stdout
+        self.assertEqual((output.count("(hidden)"), output.count("hunter2")), (3, 0))
         for change, message in [
             ({"coordinators": self.coordinators | {"arguments": ["--keep-job=1d"]}}, "'--keep-job'"),
             ({"coordinators": self.coordinators | {"arguments": ["--state=other"]}}, "multiple times"),
@@ -32,10 +36,15 @@ class ClusterChanges(LocalClusterCase):
         # These mistakes show only when a coordinator or a worker starts.
         for change, code, message in [
             ({"coordinators": self.coordinators | {"environment": {"SHEAF_STORES": "["}}}, 2, "SHEAF_STORES"),
-            ({"workers": self.workers | {"setup": ["echo mirror $((6 * 7)) is down; false"]}}, 1, "mirror 42 is down"),
+            (
+                {"workers": self.workers | {"setup": ["echo mirror $((6 * 7)) is down; false hunter2"]}},
+                1,
+                "mirror 42 is down",
+            ),
         ]:
             errors = self.up(self.file | change, codes=(code,)).stderr
             self.assertIn(message, errors)
+            self.assertNotIn("hunter2", errors)
             self.assertIn("was rolled back", errors)
             self.assertEqual(self.read_maximum(), 1)
         self.check_state()

@@ -22,7 +22,7 @@ set_up_python() {
     trap 'exit 1' TERM
     { chmod 755 "$venv" && "$python" -m venv --system-site-packages "$venv" &&
       "$venv/bin/python" -m pip install --quiet --disable-pip-version-check numpy pyarrow "$@"; } >&2 ||
-      fail "cannot install numpy pyarrow $*"
+      fail "cannot install the packages"
     if [ ! -x "$link/bin/python" ]; then ln -sfn "$venv" "$link" && trap - EXIT; fi
   fi
   echo "$link/bin/python"

@@ -29,8 +29,9 @@ impl WorkerPool {
     pub(crate) fn setup_script(&self) -> String {
         let mut lines =
             Vec::from_iter(self.variables().iter().map(|(name, value)| format!("export {name}={}\n", quote_word(value))));
-        for command in &self.setup {
-            let failure = quote_word(&format!("error: `workers.setup` failed: {command}"));
+        for (index, command) in self.setup.iter().enumerate() {
+            // Every user sees this message, and the command can contain a password.
+            let failure = quote_word(&format!("error: `workers.setup` failed at command {}", index + 1));
             lines.push(format!("sh -ec {} </dev/null >&2 || {{ printf '%s\\n' {failure} >&2; exit 1; }}\n", quote_word(command)));
         }
         lines.extend(self.python.as_ref().map(format_python_setup));
