@@ -143,6 +143,21 @@ class ClusterChanges(LocalClusterCase):
         self.check_state()
         self.assertEqual([log.read_text() for log in self.home.glob("state/before-restore-*/log.redb")], ["damaged"])
 
+    def test_the_setup_uses_the_current_files_beside_the_cluster_file(self):
+        project = self.folder / "it's $mine"
+        project.mkdir()
+        write_script(project / "setup.sh", "touch prepared")
+        self.workers["setup"] = ["./setup.sh"]
+        self.workers["python"] = {"interpreter": sys.executable, "packages": ["-r", "requirements.txt"]}
+        self.addCleanup(self.down)
+        for threads, requirements in [(1, ""), (2, self.write_package())]:
+            self.workers["threads"] = threads
+            (project / "requirements.txt").write_text(requirements)
+            (project / "cluster.yaml").write_text(json.dumps(self.file | {"allow": []}))
+            self.run_program(PROGRAM, "cluster", "up", project / "cluster.yaml")
+        self.assertTrue((project / "prepared").exists())
+        self.assertTrue(list(self.folder.glob(".cache/sheaf/python/*/lib/*/site-packages/greeting.py")))
+
     def test_a_change_reaches_the_workers_of_commands(self):
         (self.folder / "machines").mkdir()
         write_script(self.folder / "provider", PROVIDER)

@@ -113,6 +113,10 @@ impl ClusterFile {
     fn resolve_paths(&mut self, directory: &Path) {
         if self.provider == ProviderKind::Local {
             self.store.get_or_insert_with(|| ".sheaf".to_owned());
+            if !self.workers.setup.is_empty() || self.workers.python.is_some() {
+                let relative = self.workers.setup_directory.take().unwrap_or_default();
+                self.workers.setup_directory = Some(directory.join(relative));
+            }
         }
         if self.provider == ProviderKind::Command {
             self.command.directory.get_or_insert_default();

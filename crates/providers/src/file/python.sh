@@ -5,6 +5,10 @@ set_up_python() {
   link=$cache/cluster-$1
   python=$2
   shift 2
+  # A requirements file or a wheel can change and keep its name.
+  link=$link-$(for word; do
+    for file in "${word#-[rc]}" "${word#*=}"; do [ ! -f "$file" ] || cat "$file"; done
+  done | cksum | tr ' ' -)
   fail() { echo "error: workers.python: $1" >&2 && exit 1; }
   is_recent() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 10))' 2>/dev/null; }
   for name in python3 python3.13 python3.12 python3.11 python3.10; do

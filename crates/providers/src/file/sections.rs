@@ -40,6 +40,9 @@ pub struct WorkerPool {
     /// Shell commands that run before each worker starts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) setup: Vec<String>,
+    /// The working directory of those commands and of pip, on the worker's machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) setup_directory: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "read_present")]
     pub(crate) python: Option<PythonSettings>,
     /// EC2 instance types, in order of preference.
@@ -64,6 +67,7 @@ impl Default for WorkerPool {
             arguments: Vec::new(),
             environment: BTreeMap::new(),
             setup: Vec::new(),
+            setup_directory: None,
             python: None,
             types: Vec::new(),
             spot: false,

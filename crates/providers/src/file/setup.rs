@@ -29,23 +29,28 @@ impl WorkerPool {
     pub(crate) fn setup_script(&self) -> String {
         let mut lines =
             Vec::from_iter(self.variables().iter().map(|(name, value)| format!("export {name}={}\n", quote_word(value))));
+        let directory = self.setup_directory.as_ref().map(|path| quote_word(&path.to_string_lossy()));
+        let enter = directory.map(|directory| format!("cd {directory} && ")).unwrap_or_default();
         for (index, command) in self.setup.iter().enumerate() {
             // Every user sees this message, and the command can contain a password.
             let failure = quote_word(&format!("error: `workers.setup` failed at command {}", index + 1));
-            lines.push(format!("sh -ec {} </dev/null >&2 || {{ printf '%s\\n' {failure} >&2; exit 1; }}\n", quote_word(command)));
+            lines.push(format!(
+                "({enter}sh -ec {}) </dev/null >&2 || {{ printf '%s\\n' {failure} >&2; exit 1; }}\n",
+                quote_word(command)
+            ));
         }
-        lines.extend(self.python.as_ref().map(format_python_setup));
+        lines.extend(self.python.as_ref().map(|python| format_python_setup(python, &enter)));
         lines.concat()
     }
 }
 
-fn format_python_setup(python: &PythonSettings) -> String {
+fn format_python_setup(python: &PythonSettings, enter: &str) -> String {
     let mut words = vec![quote_word(python.interpreter.as_deref().unwrap_or_default())];
     words.extend(python.packages.iter().map(|package| quote_word(package)));
     let words = words.join(" ");
     let hash = format!("{:x}", Sha256::digest(&words));
     format!(
-        "{}SHEAF_WORKER_PYTHON=$(set_up_python {hash:.16} {words} </dev/null) || exit 1\nexport SHEAF_WORKER_PYTHON\n",
+        "{}SHEAF_WORKER_PYTHON=$({enter}set_up_python {hash:.16} {words} </dev/null) || exit 1\nexport SHEAF_WORKER_PYTHON\n",
         include_str!("python.sh")
     )
 }
