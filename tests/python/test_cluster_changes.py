@@ -18,7 +18,11 @@ class ClusterChanges(LocalClusterCase):
         webhook = self.coordinators | {"arguments": ["--alerts", "https://127.0.0.1/hunter2"]}
         output = self.up(self.file | {"workers": self.workers | secrets, "coordinators": webhook}, "--dry-run").stdout
         self.assertEqual((output.count("(hidden)"), output.count("hunter2")), (3, 0))
+        for flag, message in [("--keep-jobs=90d", "deletes unpublished models"), ("--keep-job-models", "30 days")]:
+            change = {"coordinators": self.coordinators | {"arguments": [flag]}}
+            self.assertIn(message, self.up(self.file | change, "--dry-run").stdout)
         for change, message in [
+            ({"coordinators": {"port": 1024}}, "--restore=sheaf-default-"),
             ({"coordinators": self.coordinators | {"arguments": ["--keep-job=1d"]}}, "'--keep-job'"),
             ({"coordinators": self.coordinators | {"arguments": ["--state=other"]}}, "multiple times"),
             ({"coordinators": self.coordinators | {"extra_hosts": ["a:1"]}}, "without ports"),

@@ -74,7 +74,8 @@ impl ManagedCluster {
         }
         cluster.plan.managed_arguments.push(format!("--backup-name={}", cluster.plan.id));
         if cluster.has_default_retention() && !cluster.plan.has_coordinator_flag("--keep-jobs") {
-            cluster.plan.managed_arguments.extend(DEFAULT_RETENTION.map(str::to_owned));
+            let missing = Vec::from_iter(DEFAULT_RETENTION.into_iter().filter(|flag| !cluster.plan.has_coordinator_flag(flag)));
+            cluster.plan.managed_arguments.extend(missing.into_iter().map(str::to_owned));
         }
         cluster.deployer.validate(&cluster.plan)?;
         Ok(cluster)
@@ -170,6 +171,9 @@ impl ManagedCluster {
             true => {
                 format!("{backups}\nretention: 30 days for the logs and results of the store's jobs; models and outputs remain")
             }
+            false if self.plan.has_coordinator_flag("--keep-jobs") && !self.plan.has_coordinator_flag("--keep-job-models") => {
+                format!("{backups}\nretention: --keep-jobs also deletes unpublished models; add --keep-job-models to keep them")
+            }
             false => backups,
         }
     }
@@ -237,12 +241,14 @@ fn compare_fixed_keys(old: &ClusterFile, new: &ClusterFile) -> [(&'static str, b
 fn check_update(old: &ClusterFile, new: &ClusterFile) -> Result<(), ProviderError> {
     for (key, is_same) in compare_fixed_keys(old, new) {
         let name = new.name();
-        ensure(
-            is_same,
-            format!(
-                "the cluster `{name}` exists with another `{key}`; run `sheaf cluster down {name}`, or choose another `name`"
-            ),
-        )?;
+        let id = old.require_id()?;
+        let mut message = format!(
+            "the cluster `{name}` exists with another `{key}`; run `sheaf cluster down {name}`, or choose another `name`"
+        );
+        if old.store == new.store {
+            message = format!("{message}; if the store has a backup, `down` and `up --restore={id}` keep the users and triggers");
+        }
+        ensure(is_same, message)?;
     }
     Ok(())
 }
