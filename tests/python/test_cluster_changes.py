@@ -73,6 +73,9 @@ class ClusterChanges(LocalClusterCase):
 
         self.sheaf("roles grant grace viewer --namespace *")
         self.assertIn("nothing is restored", self.up(self.file, "--restore").stderr)
+        self.assertIn("did not answer", self.up(self.file, "--restore", timeout="0s", codes=(2,)).stderr)
+        self.assertIn("still exists", self.up(self.file | {"name": "twin"}, f"--restore={cluster}", codes=(2,)).stderr)
+        shutil.rmtree(self.home.with_name("twin"))
         self.kill_coordinator()
         self.up(self.file)
         self.assertIn("grace", self.sheaf("roles list").stdout)

@@ -188,7 +188,7 @@ impl ClusterProbe for OperatorProbe<'_> {
             Ok(own) => find_problem(own, leader_view),
             Err(reason) => Some(reason.clone()),
         });
-        GroupHealth { leader, problems: problems.collect() }
+        GroupHealth { leader, is_reachable: answers.iter().any(Result::is_ok), problems: problems.collect() }
     }
 
     async fn run_trial(&self, addresses: &str) -> Result<(), String> {

@@ -82,6 +82,13 @@ impl ClusterHome {
         Ok(homes)
     }
 
+    pub(super) fn list_others(&self) -> Result<Vec<Self>, ProviderError> {
+        let configuration = self.directory.ancestors().nth(2).expect("the directory ends with clusters/NAME");
+        let mut homes = Self::list(configuration)?;
+        homes.retain(|home| home.name != self.name);
+        Ok(homes)
+    }
+
     /// Returns whether these are the credentials of a saved cluster.
     pub fn has_issued(files: &TlsFiles) -> bool {
         files.certificate.with_file_name(RECORD_FILE).exists()

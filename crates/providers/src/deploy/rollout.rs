@@ -32,6 +32,8 @@ pub enum RolloutError {
 pub struct GroupHealth {
     /// The index of the coordinator that serves as the leader.
     pub leader: Option<usize>,
+    /// Whether any coordinator has answered.
+    pub is_reachable: bool,
     /// For each coordinator, the reason unless it leads or has caught up with the leader.
     pub problems: Vec<Option<String>>,
 }
@@ -116,7 +118,11 @@ impl<P: ClusterProbe> Rollout<'_, P> {
             }
         }
         if running.len() * 2 <= members.len() || self.timeout.is_zero() {
-            return Ok(GroupHealth { leader: None, problems: vec![Some("no majority runs".to_owned()); members.len()] });
+            return Ok(GroupHealth {
+                leader: None,
+                is_reachable: false,
+                problems: vec![Some("no majority runs".to_owned()); members.len()],
+            });
         }
 
         let start = Instant::now();

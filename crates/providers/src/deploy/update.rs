@@ -36,6 +36,9 @@ impl ManagedCluster {
         let UpOptions { path, restore, runs_trial, timeout, progress } = options;
         let rollout = Rollout { deployer: self.deployer, probe, progress, timeout };
         let scope = self.check_scope().await?;
+        if let Some(source) = restore {
+            self.check_removed(source)?;
+        }
         self.deployer.check_access(&self.plan).await?;
         if let Some(source) = self.source().filter(|_| !self.was_created_from(path)) {
             progress(&format!("warning: this changes the cluster of {source}; a second cluster needs another `name`"));
@@ -128,6 +131,23 @@ impl ManagedCluster {
         Ok(Some(old.to_applied(/* needs_trial */ false)))
     }
 
+    /// Fails if another cluster from this machine still uses the store under the ID `source`.
+    fn check_removed(&self, source: &str) -> Result<(), ProviderError> {
+        for home in self.plan.home.list_others()? {
+            let Some(ClusterRecord { file, .. }) = home.read_record()? else { continue };
+            let name = &home.name;
+            ensure(
+                file.id.as_deref() != Some(source) || file.store.as_deref().map(Path::new) != Some(Path::new(&self.plan.store)),
+                format!(
+                    "{source} still exists, and both clusters would run its jobs and triggers; run `sheaf cluster down {name}`, \
+                     or delete {} if its machines are gone for good",
+                    home.directory.display()
+                ),
+            )?;
+        }
+        Ok(())
+    }
+
     /// Fails unless enough disks are left to hold every acknowledged change.
     async fn check_state(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
         let members = self.deployer.inspect(plan).await?;
@@ -189,5 +209,24 @@ async fn resume_from_disks(rollout: &Rollout<'_, impl ClusterProbe>, plan: &Clus
         members = rollout.deployer.inspect(plan).await?;
     }
     let addresses = rollout.deployer.prepare(plan, rollout.progress).await?;
-    Ok(rollout.observe(plan, &members, &addresses).await?.leader.is_some())
+    let health = rollout.observe(plan, &members, &addresses).await?;
+    if health.is_reachable {
+        return Ok(health.leader.is_some());
+    }
+
+    // Silence proves no loss, because a firewall or a short timeout has the same effect.
+    let mut running = 0;
+    for (index, member) in members.iter().enumerate() {
+        if member.revision.is_some() && rollout.deployer.find_failure(plan, index).await?.is_none() {
+            running += 1;
+        }
+    }
+    ensure(
+        running * 2 <= members.len(),
+        format!(
+            "the coordinators run with their disks, but {addresses} did not answer, so nothing is restored; check the \
+             connection and --timeout, or else stop the coordinators and remove their disks if these are damaged"
+        ),
+    )?;
+    Ok(false)
 }
