@@ -158,6 +158,18 @@ class ClusterChanges(LocalClusterCase):
         self.assertTrue((project / "prepared").exists())
         self.assertTrue(list(self.folder.glob(".cache/sheaf/python/*/lib/*/site-packages/greeting.py")))
 
+    def test_a_skipped_trial_stays_due_and_keeps_the_spending_limit(self):
+        self.workers["price_per_hour"] = 3600
+        self.up(self.file, "--no-trial")
+        # The trial's own worker reaches the limit.
+        limited = self.file | {"workers": self.workers | {"monthly_spending_limit": 1, "setup": ["sleep 600"]}}
+        for _ in range(2):
+            self.assertIn("skipped, because the cluster has reached its spending limit", self.up(limited).stderr)
+        self.assertEqual(self.ask("cluster status")["autoscaler"]["monthly_spending_limit"], 1)
+        self.up(self.file, "--no-trial")
+        self.assertIn("committed a table", self.up(self.file).stdout)
+        self.assertNotIn("trial job", self.up(self.file).stderr)
+
     def test_a_change_reaches_the_workers_of_commands(self):
         (self.folder / "machines").mkdir()
         write_script(self.folder / "provider", PROVIDER)

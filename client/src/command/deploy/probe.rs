@@ -32,6 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of launches that may fail without any output, as when the provider has no capacity.
 const MAX_SILENT_FAILURES: u64 = 2;
+const BUSY: &str = "is busy with other jobs";
+const LIMIT_REACHED: &str = "has reached its spending limit";
 
 /// A client with the operator's certificate.
 pub(super) struct OperatorProbe<'a> {
@@ -41,6 +43,16 @@ pub(super) struct OperatorProbe<'a> {
 
 fn failure(message: impl Into<String>) -> CommandError {
     CommandError::new(ExitReason::Failed, message)
+}
+
+fn has_reached_limit(status: &v1::AutoscalerStatus) -> bool {
+    status.monthly_spending.zip(status.monthly_spending_limit).is_some_and(|(spent, limit)| spent >= limit)
+}
+
+/// Prints a warning, and returns false because the job has not run.
+fn skip_trial(reason: &str) -> bool {
+    print_warning(&format!("the trial job was skipped, because the cluster {reason}; the next `up` tries it again"));
+    false
 }
 
 impl OperatorProbe<'_> {
@@ -74,15 +86,14 @@ impl OperatorProbe<'_> {
         answer.map_err(|error| error.message)
     }
 
-    async fn copy_table(&self, addresses: &str) -> Result<(), CommandError> {
+    async fn copy_table(&self, addresses: &str) -> Result<bool, CommandError> {
         let connection =
             ClusterConnection { target: self.target(addresses), namespace: TRIAL_NAME.to_owned(), allow: Vec::new() };
         let cluster = RemoteCluster::connect(&connection, None).await?;
         let mut client = cluster.job_client();
         let before = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner().autoscaler.unwrap_or_default();
-        if before.monthly_spending.zip(before.monthly_spending_limit).is_some_and(|(spent, limit)| spent >= limit) {
-            print_warning("the trial job was skipped, because the cluster has reached its spending limit");
-            return Ok(());
+        if has_reached_limit(&before) {
+            return Ok(skip_trial(LIMIT_REACHED));
         }
 
         let creation = v1::CreateDownloadRequest { namespace: TRIAL_NAME.to_owned() };
@@ -110,29 +121,32 @@ impl OperatorProbe<'_> {
             .delete_download(v1::DeleteDownloadRequest { namespace: TRIAL_NAME.to_owned(), id: output.id })
             .await?;
         if !has_ended? {
-            print_warning("the trial job was skipped, because the cluster is busy with other jobs");
-            return Ok(());
+            return Ok(false);
         }
         match outcome.exit {
-            ExitReason::Success => print("a worker has read, written and committed a table in the store").map(drop),
+            ExitReason::Success => print("a worker has read, written and committed a table in the store").map(|_| true),
             _ => Err(failure(outcome.message)),
         }
     }
 
-    /// Returns true when the job has ended, or false if other jobs keep it from running. Fails if no worker can start.
+    /// Returns true when the job has ended, or false if it is skipped. Fails if no worker can start.
     async fn wait_for_trial(&self, client: &mut JobClient, job: &str, earlier_failures: u64) -> Result<bool, CommandError> {
         let start = Instant::now();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let summary = client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner().job.unwrap_or_default();
             match summary.state.as_str() {
-                "queued" if start.elapsed() >= QUEUE_TIMEOUT => return Ok(false),
+                "queued" if start.elapsed() >= QUEUE_TIMEOUT => return Ok(skip_trial(BUSY)),
                 "queued" | "running" => {}
                 _ => return Ok(true),
             }
 
             let cluster = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner();
             let status = cluster.autoscaler.unwrap_or_default();
+            // A failure would roll back the very limit that has stopped the workers.
+            if has_reached_limit(&status) {
+                return Ok(skip_trial(LIMIT_REACHED));
+            }
             let failures = status.launch_failures.saturating_sub(earlier_failures);
             // The launches of an earlier leader had other settings.
             let launch = status.failed_launch.filter(|launch| launch.requested_ms >= cluster.started_ms).unwrap_or_default();
@@ -144,7 +158,7 @@ impl OperatorProbe<'_> {
                 let is_busy = cluster.running_jobs > 1 && !cluster.workers.is_empty() && status.problem.is_empty();
                 let message =
                     format!("it exceeded the --timeout of {:?}: {}\n{}", self.trial_timeout, summary.waiting, launch.log_tail);
-                return if is_busy { Ok(false) } else { Err(failure(message.trim())) };
+                return if is_busy { Ok(skip_trial(BUSY)) } else { Err(failure(message.trim())) };
             }
         }
     }
@@ -191,7 +205,7 @@ impl ClusterProbe for OperatorProbe<'_> {
         GroupHealth { leader, is_reachable: answers.iter().any(Result::is_ok), problems: problems.collect() }
     }
 
-    async fn run_trial(&self, addresses: &str) -> Result<(), String> {
+    async fn run_trial(&self, addresses: &str) -> Result<bool, String> {
         Box::pin(self.copy_table(addresses)).await.map_err(|error| error.message)
     }
 }

@@ -46,8 +46,8 @@ pub trait ClusterProbe {
     /// Asks every coordinator once.
     fn check_group(&self, addresses: &str) -> impl Future<Output = GroupHealth>;
 
-    /// Runs a job that reads, writes and commits.
-    fn run_trial(&self, addresses: &str) -> impl Future<Output = Result<(), String>>;
+    /// Runs a job that reads, writes and commits. Returns false if it had to be skipped.
+    fn run_trial(&self, addresses: &str) -> impl Future<Output = Result<bool, String>>;
 }
 
 pub(super) struct Rollout<'a, P> {

@@ -82,19 +82,22 @@ impl ManagedCluster {
         let attempt = async {
             let addresses =
                 rollout.apply(&plan, if is_restoring { RolloutScope::Restore } else { RolloutScope::Outdated }).await?;
-            let needs_trial = is_changed || applied.as_ref().is_some_and(|applied| applied.needs_trial);
+            let mut needs_trial = is_changed || applied.as_ref().is_some_and(|applied| applied.needs_trial);
             if fallback.is_none() {
                 save(&plan, Some(plan.to_applied(needs_trial)))?;
             }
             if runs_trial && needs_trial {
                 progress("running a trial job");
-                probe.run_trial(&addresses).await.map_err(RolloutError::Trial)?;
+                needs_trial = !probe.run_trial(&addresses).await.map_err(RolloutError::Trial)?;
             }
-            Ok::<(), RolloutError>(())
+            Ok::<bool, RolloutError>(needs_trial)
         };
-        let Err(error) = attempt.await else {
-            save(&plan, Some(plan.to_applied(/* needs_trial */ false)))?;
-            return Ok(self.deployer.clean_up(&plan).await?);
+        let error = match attempt.await {
+            Ok(needs_trial) => {
+                save(&plan, Some(plan.to_applied(needs_trial)))?;
+                return Ok(self.deployer.clean_up(&plan).await?);
+            }
+            Err(error) => error,
         };
 
         let mut note =
