@@ -64,6 +64,9 @@ class ClusterChanges(LocalClusterCase):
         shutil.rmtree(self.home / "state")
         self.assertIn("sheaf cluster up --restore", self.up(self.file, codes=(2,)).stderr)
 
+        shutil.copytree(backups, backups.with_name("predecessor"))
+        self.assertIn("has its own backups", self.up(self.file, "--restore=predecessor", codes=(2,)).stderr)
+
         damaged = backups / "99999999.backup"
         damaged.write_bytes(max(backups.glob("*.backup")).read_bytes()[:-1])
         self.assertIn(damaged.name, self.up(self.file, "--restore", codes=(2,)).stderr)

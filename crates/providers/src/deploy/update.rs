@@ -188,6 +188,14 @@ async fn plan_restore(
         return Ok(false);
     }
 
+    // The command that created a cluster must not later discard all that has happened in it.
+    ensure(
+        previous.is_none() || source == plan.id,
+        format!(
+            "this cluster has its own backups; pass --restore without an ID, or run `sheaf cluster down {}` to return to {source}",
+            plan.home.name
+        ),
+    )?;
     (rollout.progress)(&format!(
         "restoring the latest backup in {}/backups/{source}; later changes are lost, including revocations of tokens",
         plan.store.trim_end_matches('/')
