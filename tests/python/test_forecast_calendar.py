@@ -78,6 +78,7 @@ class Calendars(ForecastCase):
             ("business_day", ["B"], "Australia/Lord_Howe", 30),
             ("day, 5 per week", [CustomBusinessDay(weekmask="Sun Mon Tue Wed Thu")], None, 30),
             ("week", ["W-SUN", "W-WED"], BERLIN, 30),
+            ("30d", ["30D"], None, 14),
             ("28d", ["4W"], BERLIN, 30),
             ("quarter", ["BQE", "BQS", "QS", "QE", "QE-FEB"], "America/New_York", 20),
             ("year", ["BYE", "BYS", "YS", "YE", "YE-FEB"], BERLIN, 20),
@@ -169,6 +170,20 @@ class Calendars(ForecastCase):
         self.run_job(rows, {"horizon": 3, "absent": "missing"})
         future, warnings = self.predict(rows)
         self.assertEqual((list(future.day), warnings), (list(pd.date_range("2024-03-02", periods=3).date), ""))
+
+    def test_null_plans_and_a_new_zone_are_reported_in_full_tier(self):
+        days = pd.date_range("2024-01-01", periods=30)
+        rows = make_series(days, days).assign(price=np.resize([8, 9, 10.0], 60), discount=np.resize([1, np.nan], 60))
+        rows.loc[rows.day >= days[-3], "units"] = np.nan
+        self.run_job(rows, {"horizon": 3, "known": ["price", "discount"]}, train=BOOSTING)
+        self.assertNotRegex(self.predict(rows)[1], "with a null|time zone")
+
+        rows.loc[58:, "price"] = np.nan
+        rows["day"] = rows.day.dt.tz_localize(BERLIN)
+        for flags in ("", "--workers 1"):
+            _, warnings = self.predict(rows, flags)
+            self.assertIn("null in `forecast.known`: 2 in 1 of 2 series, such as `1`", warnings)
+            self.assertIn(f"`day` has the time zone {BERLIN}, but the model", warnings)
 
     def test_errors_name_the_cause_in_full_tier(self):
         rows = make_series(pd.date_range("2024-01-01", periods=30).date)

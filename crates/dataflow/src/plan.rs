@@ -13,7 +13,7 @@ mod shard_size;
 
 use std::collections::BTreeMap;
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use sheaf_dataset::plan::{DatasetPlan, DistributedQuery};
@@ -60,6 +60,21 @@ pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> B
         let mut examples = plan_rows(job, None, execution, now_ns).await?;
         // A warning starts with its path. Both plans have those of the other sections.
         examples.warnings.extend(series.warnings.into_iter().filter(|warning| warning.starts_with("forecast")));
+
+        // Only a calendar that training has completed has a history.
+        let is_trained = forecast.examples.calendar.as_ref().is_some_and(|calendar| calendar.history_days > 0);
+        let has_dates = series.schema.field_with_name(&forecast.time).is_ok_and(|time| *time.data_type() == DataType::Date32);
+        if !is_training
+            && is_trained
+            && !has_dates
+            && let Some(zone) = find_stored_zone(job, execution, now_ns).await?
+        {
+            examples.warnings.push(format!(
+                "forecast: `{}` has the time zone {zone}, but the model counts days and seasons in UTC, so forecasts may be \
+                 shifted; write the times as in training, or train again on this table",
+                forecast.time
+            ));
+        }
         Ok(examples)
     })
 }

@@ -51,6 +51,8 @@ pub enum SeriesFact {
     Unchanged,
     /// The number of future periods in which the series is closed.
     Closed,
+    /// The number of forecasts that lack a known number which the history nearly always has.
+    MissingKnown,
     /// The time of the last forecast.
     ForecastEnd,
     /// The weight of the series in the reliability of the seasonal band that is the key, in millionths.
@@ -91,13 +93,21 @@ fn describe_times(settings: &ExampleSettings, times: &[i64]) -> SeriesFacts {
     for time in times {
         *facts.entry((SeriesFact::Minute, to_local(zone, *time).rem_euclid(7 * DAY) / MINUTE)).or_default() += 1;
     }
-    for pair in times.windows(2).filter(|pair| pair[0] < pair[1]) {
+    let measure_gap = |pair: &[i64]| {
         let on_clock = to_local(zone, pair[1]).saturating_sub(to_local(zone, pair[0]));
         let gap = if on_clock > 0 && on_clock % DAY == 0 { on_clock } else { pair[1].saturating_sub(pair[0]) };
-        let seconds = (gap.saturating_add(SECOND / 2) / SECOND) as u64;
+        (gap.saturating_add(SECOND / 2) / SECOND).max(1) as u64
+    };
+    let gaps: Vec<u64> = times.windows(2).filter(|pair| pair[0] < pair[1]).map(measure_gap).collect();
+
+    // Four months or years in a row never have the same length, unlike periods of 30 or 365 days.
+    let shortest = gaps.iter().copied().min().unwrap_or(1);
+    let is_fixed = gaps.len() >= 4 && gaps.iter().all(|gap| gap.is_multiple_of(shortest));
+    for seconds in gaps {
         // Only the dates tell a quarter of 91 days from 13 weeks.
         let months = SeriesFrequency::round_to_months(seconds).filter(|_| is_monthly);
-        let frequency = months.unwrap_or_else(|| SeriesFrequency::from_usual_gap(seconds));
+        let fixed = is_fixed.then_some(SeriesFrequency::Seconds(seconds));
+        let frequency = months.or(fixed).unwrap_or_else(|| SeriesFrequency::from_usual_gap(seconds));
         *facts.entry((SeriesFact::Gap, frequency.seconds() as i64)).or_default() += 1;
     }
     facts
@@ -150,6 +160,13 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
     } else if is_future {
         let pairs = series.select_pairs(settings, rows)?;
         counts.push((SeriesFact::Closed, if rows.has_known_columns() { 0 } else { settings.horizon - pairs.len() }));
+        // Where nulls are common, as for a discount, the model has learned their meaning.
+        let count_nulls =
+            |column: &[f64]| series.observed.iter().filter(|point| column[series.points[**point].row].is_nan()).count();
+        let required: Vec<&Vec<f64>> =
+            rows.known.iter().filter(|column| 20 * count_nulls(column) < series.observed.len()).collect();
+        let incomplete = pairs.iter().filter(|(_, point)| required.iter().any(|column| column[point.row].is_nan()));
+        counts.push((SeriesFact::MissingKnown, incomplete.count()));
         facts.extend(pairs.last().map(|(_, point)| ((SeriesFact::ForecastEnd, 0), point.time.div_euclid(SECOND))));
     }
     facts.extend(counts.into_iter().map(|(fact, count)| ((fact, 0), count as i64)));
@@ -199,8 +216,9 @@ impl SeriesSurvey {
 
     /// Completes the frequency and the calendar. Returns `None` if no series has two values.
     pub fn infer(&self, settings: &mut ExampleSettings) -> Option<SeriesSizes> {
-        let usual_gap = self.list(SeriesFact::Gap).max_by_key(|gap| (gap.sum, Reverse(gap.key)))?.key;
-        let frequency = *settings.frequency.get_or_insert(SeriesFrequency::from_usual_gap(usual_gap as u64));
+        let usual_gap = self.list(SeriesFact::Gap).max_by_key(|gap| (gap.sum, Reverse(gap.key)))?.key as u64;
+        let months = SeriesFrequency::round_to_months(usual_gap).filter(|months| months.seconds() == usual_gap);
+        let frequency = *settings.frequency.get_or_insert(months.unwrap_or(SeriesFrequency::Seconds(usual_gap)));
         let span = self.find(SeriesFact::Span)?;
         let mut open_share = 1.0;
         if let Some(calendar) = &mut settings.calendar {
@@ -285,6 +303,11 @@ impl SeriesSurvey {
             SeriesFact::OutsideHours,
             &format!("rows that are left out because they are outside the model's periods ({period})"),
             &format!("to use them, train with `frequency: {frequency}` and `absent: missing`"),
+        );
+        warn(
+            SeriesFact::MissingKnown,
+            "future rows with a null in `forecast.known`",
+            "they are forecast as if it had its past mean, so fill in the planned values",
         );
         warn(
             SeriesFact::LeftOut,
