@@ -1,5 +1,6 @@
 """Compares many Lightning modules with the `Trainer` in one process, because the imports take longer than they do."""
 
+import collections
 import gc
 import io
 import logging
@@ -159,6 +160,26 @@ class Habits(unittest.TestCase):
             return slopes.square().sum(1).mean()
 
         self.assert_warns(self.follow(define(compute_loss=compute_loss), epochs=1)[0], "its loss is not evaluated")
+
+    def test_gradient_hooks_see_the_mean_and_a_backward_pass_in_the_step_is_discarded(self):
+        def extend(self):
+            self.net[0].weight.register_hook(lambda gradient: gradient.clamp(-0.02, 0.02))
+
+        def compute_loss(self, x, y):
+            if self.trainer.state.stage == "train":
+                functional.cross_entropy(self(x.requires_grad_()), y).backward()
+                x = x.detach() + 0.1 * x.grad.sign()
+            return functional.cross_entropy(self(x), y)
+
+        self.follow(define(extend=extend, compute_loss=compute_loss), epochs=1)
+
+    def test_a_sum_can_start_without_an_entry(self):
+        reference = define(
+            extend=lambda self: setattr(self, "counts", collections.Counter()),
+            validation_step=lambda self, batch: self.counts.update([self.trainer.state.stage.value]),
+            on_validation_epoch_end=lambda self: self.log("batches", self.counts["validate"]),
+        )
+        self.follow(reference, epochs=2)
 
     def test_mixed_precision(self):
         settings = {"definition": {"uses_bfloat16": True}, "options": {"block": 32}, "epochs": 1}

@@ -354,14 +354,26 @@ class TorchAdapter(NetworkAdapter):
                     loss, weight, record.outputs = self.compute_loss(batch, is_training=True)
             finally:
                 self.is_exact = False
+            # As in Lightning, a backward pass within the step does not count.
+            for tensor in self.parameters:
+                tensor.grad = None
             if weight:
-                call_hook(self.module, "on_before_backward", loss / weight)
-                if defines(self.module, "backward") and find_lightning(self.module):
-                    self.module.backward(loss)
-                else:
-                    loss.backward()
+                self._run_backward(loss, weight)
             self._check_metrics(record)
         return loss.item(), weight, take_gradients(self.parameters), record
+
+    def _run_backward(self, total: Any, weight: float) -> None:
+        """Computes the gradient of a sum. Gradient hooks see that of the mean, if the module has returned one."""
+        mean = total / weight
+        call_hook(self.module, "on_before_backward", mean)
+        loss = mean if self.has_steps else total
+        if defines(self.module, "backward") and find_lightning(self.module):
+            self.module.backward(loss)
+        else:
+            loss.backward()
+        for tensor in self.parameters if self.has_steps else ():
+            if tensor.grad is not None:
+                tensor.grad.mul_(weight)
 
     def _check_metrics(self, record: BlockRecord) -> None:
         if any(metric._computed is not None for metric in self.loop.metrics):

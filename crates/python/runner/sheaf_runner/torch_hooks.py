@@ -146,6 +146,8 @@ class TrainerView:
     is_last_batch = should_stop = validating = testing = sanity_checking = False
     gradient_clip_val: float | None = None
     logged_values: dict[str, float]
+    stages: Any = None
+    """Lightning's `RunningStage`, if this is a real `Trainer`."""
 
     def move_to(self, position: dict[str, Any], options: dict[str, Any]) -> None:
         """Takes the fields of `TrainingPosition` and `StepOptions`."""
@@ -159,6 +161,8 @@ class TrainerView:
     def enter(self, split: str) -> None:
         """Sets the flags that name the running loop."""
         self.training, self.validating, self.testing = (split == name for name in ("train", "validation", "test"))
+        if self.stages:
+            vars(self)["state"].stage = self.stages("validate" if self.validating else split)
 
     @property
     def callback_metrics(self) -> dict[str, Any]:
@@ -193,5 +197,8 @@ def create_trainer(module: Any) -> Any:
             logging.disable(logging.NOTSET)
         trainer.strategy.connect(module)
         trainer.state.fn = package.trainer.states.TrainerFn.FITTING
+        trainer.state.status = package.trainer.states.TrainerStatus.RUNNING
+        trainer.stages = package.trainer.states.RunningStage
+        trainer.enter("train")
     trainer.logged_values = {}
     return trainer

@@ -144,6 +144,8 @@ class ModuleLoop:
     def mark_sums(self, record: BlockRecord, repeat: Callable[[], BlockRecord]) -> None:
         """Finds the numbers that an evaluation step accumulates, by running it again on top of its own changes."""
         starts = {path: self.state.read(path) for _, path, value in record.changes if is_numeric(value)}
+        # A `Counter`, for example, has no entry before the first term.
+        starts = {path: 0 if start is None else start for path, start in starts.items()}
         if not (starts := {path: copy.deepcopy(start) for path, start in starts.items() if is_numeric(start)}):
             return
         for operation, path, value in record.changes:
@@ -181,7 +183,7 @@ class ModuleLoop:
                 elif operation == "append":
                     self.state.apply(operation, path, value)
                 elif operation == "add":
-                    total = self.state.read(path) + value
+                    total = value if (start := self.state.read(path)) is None else start + value
                     self.state.apply("fill" if isinstance(self.state.read(path[:-1]), tuple) else "set", path, total)
             if assignments:
                 self._assign(assignments, is_training)
