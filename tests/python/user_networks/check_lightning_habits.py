@@ -83,7 +83,9 @@ class Habits(unittest.TestCase):
             return functional.cross_entropy(logits, y) + (logits.sum() if self.current_epoch else 0)
 
         training = SimulatedTraining(define(extend=extend, compute_loss=compute_loss), epochs=2)
-        self.assert_warns(training, "^batches were split, but in later epochs.*$")
+        self.assert_warns(training, "^batches were split, but in later steps.*$")
+        warming_up = define(compute_loss=lambda self, x, y: self(x).mean() + self.global_step * self(x).sum())
+        self.assert_warns(SimulatedTraining(warming_up, epochs=1), "in later steps")
 
     def test_probabilities_are_not_taken_for_logits(self):
         def compute_loss(self, x, y):
@@ -180,6 +182,18 @@ class Habits(unittest.TestCase):
             on_validation_epoch_end=lambda self: self.log("batches", self.counts["validate"]),
         )
         self.follow(reference, epochs=2)
+
+    def test_one_sigmoid_per_class_gives_probabilities(self):
+        def compute_loss(self, x, y):
+            return functional.binary_cross_entropy(self(x), functional.one_hot(y, 3).float())
+
+        reference = define(forward=lambda self, x: self.net(x).sigmoid(), compute_loss=compute_loss)
+        training, peer = self.follow(reference, epochs=1)
+        torch.testing.assert_close(predict(training).exp(), peer(torch.tensor(training.features[ROWS])))
+
+    def test_inputs_that_only_the_training_step_scales_are_noticed(self):
+        reference = define(compute_loss=lambda self, x, y: functional.cross_entropy(self(x / 255), y))
+        self.assert_warns(SimulatedTraining(reference, epochs=1), "`training_step` changes `x`")
 
     def test_mixed_precision(self):
         settings = {"definition": {"uses_bfloat16": True}, "options": {"block": 32}, "epochs": 1}

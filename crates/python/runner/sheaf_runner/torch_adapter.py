@@ -27,7 +27,7 @@ from .torch_logs import find_loss
 from .torch_loop import BlockRecord, ModuleLoop, is_numeric
 from .torch_optimizer import ModuleOptimizer
 from .torch_scoring import compute_output, name_outputs, plan_scoring, select_scores
-from .torch_splitting import find_coupling
+from .torch_splitting import find_coupling, retry_splitting
 from .torch_state import describe_shared_variables, name_path
 from .torch_tensors import decode_tensors, encode_tensor, fetch, name_type, sum_bits, take_gradients, to_arrays
 from .torch_updates import TorchUpdates
@@ -383,18 +383,12 @@ class TorchAdapter(NetworkAdapter):
             )
 
     def compute_gradients(self, batch: Batch) -> tuple[float, float, list[Any]]:
-        # A term of the loss can start in a later epoch, so splitting is tried again at growing intervals.
-        epoch, trainer = self.loop.trainer.current_epoch, self.loop.trainer
-        is_due = epoch > 0 and trainer.batch_idx == 0 and (epoch.bit_count() == 1 or epoch + 1 == trainer.max_epochs)
-        is_tried = is_due and self.has_steps and self.conventions.get("is_split") and len(batch["features"]) > 1
-        buffers = self.read_buffers() if is_tried else None
+        reason = None
+        if self.has_steps and self.conventions.get("is_split") and not self.records and len(batch["features"]) > 1:
+            reason = retry_splitting(self, batch)
         loss, weight, gradients, record = self.train_block(batch)
-        if is_tried and not self.records:
-            updated = self.read_buffers()
-            self.write_buffers(buffers)
-            if reason := self.find_coupling(batch):
-                record.warnings.append(f"batches were split, but in later epochs {reason}; set `block` to `batch_size`")
-            self.write_buffers(updated)
+        if reason:
+            record.warnings.append(f"batches were split, but in later steps {reason}; set `block` to `batch_size`")
 
         for name in (name_path(change.path) for change in record.changes):
             if name not in self.conventions.get("scratch", [name]):

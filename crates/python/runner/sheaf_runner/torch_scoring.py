@@ -195,7 +195,7 @@ def _choose_scorer(network: Any, batch: Batch) -> None:
         )
     elif own and scorer not in own:
         network.warnings.append(_USES_FORWARD)
-    if scorer == of_forward[0] and "" in layers and not is_custom and step == "validation_step":
+    if scorer == of_forward[0] and "" in layers and not is_custom:
         network.conventions["scorer"] = of_forward[1]
         network.seed(0)
         with network.run_block("validation", batch):
@@ -203,8 +203,8 @@ def _choose_scorer(network: Any, batch: Batch) -> None:
         network.conventions["scorer"] = scorer
         if torch.is_tensor(in_step) and not _is_equal(to_arrays(in_step.float()).ravel(), outputs.ravel()):
             network.warnings.append(
-                "`validation_step` changes `x` before it calls `forward`, but scoring does not; "
-                "move that code to `forward`, `transform` or `on_after_batch_transfer`"
+                f"`{step}` changes `x` before it calls `forward`, but scoring does not; "
+                "unless it is an augmentation, move that code to `forward`, `transform` or `on_after_batch_transfer`"
             )
 
 
@@ -213,19 +213,21 @@ def _returns_probabilities(network: Any, batch: Batch) -> bool:
         scores = select_scores(network, compute_output(network, batch), _TRIAL_ROWS)
     if not bool(((scores >= 0) & (scores <= 1)).all()):
         return False
-    if network.schema.task == "multiclass":
-        return bool(((scores.sum(1) - 1).abs() < (2e-2 if network.definition.get("uses_bfloat16") else 1e-5)).all())
+    is_binary = network.schema.task == "binary"
+    rounding = 2e-2 if network.definition.get("uses_bfloat16") else 1e-5
+    if not is_binary and ((scores.sum(1) - 1).abs() < rounding).all():
+        return True
     # The logits of an untrained module can lie in this range too, so the last operation or the loss decides.
     node = scores.grad_fn
     while node and node.name().startswith(_RESHAPES):
         node = node.next_functions[0][0]
-    if node and node.name().startswith(("Sigmoid", "Softmax", "Hardsigmoid")):
+    if is_binary and node and node.name().startswith(("Sigmoid", "Softmax", "Hardsigmoid")):
         return True
     if network.conventions.get("only_trains"):
         return False
     with network.run_block("validation", batch), _CrossEntropyInputs() as seen:
         network.compute_loss(batch, is_training=False)
-    return any(values.shape == (_TRIAL_ROWS,) and torch.allclose(values, scores[:, 0]) for values in seen.inputs)
+    return any(len(values) == scores.numel() and torch.allclose(values, scores.flatten()) for values in seen.inputs)
 
 
 class _CrossEntropyInputs(torch.overrides.TorchFunctionMode):  # type: ignore[misc]

@@ -70,6 +70,20 @@ def _sum_squares(gradient: Any) -> float:
     return 0.0 if values is None else float(np.vdot(values, values))
 
 
+def retry_splitting(network: Any, batch: Batch) -> str | None:
+    """Repeats `find_coupling` at growing intervals and at the end, because a term of the loss can start late."""
+    trainer = network.loop.trainer
+    step, epoch = trainer.global_step, trainer.current_epoch
+    is_due_epoch = trainer.batch_idx == 0 and (epoch.bit_count() == 1 or epoch + 1 == trainer.max_epochs)
+    is_due_step = (epoch == 0 and step.bit_count() == 1) or step + 1 == trainer.estimated_stepping_batches
+    if not step or not (is_due_epoch or is_due_step):
+        return None
+    seed = torch.initial_seed()
+    reason = find_coupling(network, batch)
+    network.seed(seed)
+    return reason
+
+
 def find_coupling(network: Any, batch: Batch) -> str | None:
     """Returns the way in which the rows of a batch affect each other in a `TorchAdapter`, if they do."""
     buffers, rows = network.read_buffers(), len(batch["features"])
