@@ -1,8 +1,10 @@
 """Compares many Lightning modules with the `Trainer` in one process, because the imports take longer than they do."""
 
 import collections
+import dataclasses
 import gc
 import io
+import itertools
 import logging
 import time
 import unittest
@@ -195,6 +197,44 @@ class Habits(unittest.TestCase):
         reference = define(compute_loss=lambda self, x, y: functional.cross_entropy(self(x / 255), y))
         self.assert_warns(SimulatedTraining(reference, epochs=1), "`training_step` changes `x`")
 
+    def test_a_timer_in_a_hook_leaves_the_model_unchanged(self):
+        timed = define(on_train_epoch_start=lambda self: setattr(self, "start", time.time()))
+        self.assertEqual(SimulatedTraining(timed, has_faults=True).file, SimulatedTraining(define()).file)
+
+    def test_outputs_that_are_never_cleared_are_named(self):
+        def keep(count):
+            return define(outputs=[], on_train_epoch_end=lambda self: self.outputs.append(torch.zeros(count)))
+
+        self.assert_warns(SimulatedTraining(keep(100_000)), "`outputs` adds over 1 MiB")
+        with self.assertRaisesRegex(UserError, "`outputs` has grown to 68 MiB"):
+            SimulatedTraining(keep(17 << 20))
+
+    def test_hidden_state_is_rejected(self):
+        slotted = dataclasses.make_dataclass("Slotted", ["count"], namespace={"__module__": __name__}, slots=True)
+        for value, change in [
+            (itertools.count(), next),
+            (itertools.cycle([1, 2]), next),
+            ((0.9**step for step in range(99)), next),
+            (slotted(0), lambda value: setattr(value, "count", 1)),
+        ]:
+            reference = define(
+                extend=lambda self, value=value: setattr(self, "hidden", value),
+                on_train_epoch_end=lambda self, change=change: change(self.hidden),
+            )
+            with self.subTest(value), self.assertRaisesRegex(UserError, "`hidden` changes during training"):
+                SimulatedTraining(reference)
+
+    def test_late_hooks_and_unregistered_parameters_are_rejected(self):
+        with self.assertRaisesRegex(UserError, "the hooks of net changed"):
+            SimulatedTraining(define(on_train_epoch_end=lambda self: self.net.register_forward_hook(lambda *_: None)))
+        reference = define(
+            extend=lambda self: setattr(self, "scales", [nn.Parameter(torch.ones(3))]),
+            forward=lambda self, x: self.net(x) * self.scales[0],
+            configure_optimizers=lambda self: torch.optim.SGD([*self.parameters(), *self.scales], 0.1),
+        )
+        with self.assertRaisesRegex(UserError, "not a parameter of the module"):
+            SimulatedTraining(reference)
+
     def test_mixed_precision(self):
         settings = {"definition": {"uses_bfloat16": True}, "options": {"block": 32}, "epochs": 1}
         training, _ = self.follow("torch_habits:Classifier", precision="bf16-mixed", **settings)
@@ -220,7 +260,9 @@ class Habits(unittest.TestCase):
             type(self).calls += 1
 
         training = SimulatedTraining(define(calls=0, on_train_batch_start=count), epochs=1)
-        self.assert_warns(training, "a step changes Variant.calls,")
+        self.assert_warns(training, "changes Variant.calls,")
+        training = SimulatedTraining(define(calls=0, on_train_epoch_end=count), epochs=1)
+        self.assert_warns(training, "changes Variant.calls,")
 
     def test_state_that_cannot_be_carried_is_named(self):
         def assign(name, create):

@@ -6,6 +6,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
+import time
 import warnings
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
@@ -35,6 +36,10 @@ from .torch_updates import TorchUpdates
 _FIRST_POSITION = {"current_epoch": 0, "global_step": 0, "validation_loss": None}
 _MAX_COPIED_BYTES = 64 << 20
 """The largest tensor outside the averaged buffers that a block may change in place."""
+_LARGE_ATTRIBUTE_BYTES = 1 << 20
+_MAX_ATTRIBUTE_BYTES = 64 << 20
+"""Attributes are stored as Base64 in the header of a safetensors file, which readers limit to 100 MB."""
+_CLEAR_ATTRIBUTE = "if it collects outputs, clear it at the end of each epoch"
 _MAX_AVERAGED_VALUE = 1e3
 """A buffer that starts above it may hold a sentinel, from which a difference would lose the new value."""
 
@@ -142,7 +147,8 @@ class TorchAdapter(NetworkAdapter):
 
         watched = {*self.conventions.get("written", []), *([] if self.is_trained else self.frozen)}
         ignored = [tensor for name, tensor in self.module.named_parameters() if name not in watched]
-        self.loop.track(ignored + [tensor for _, _, tensor, _ in self.buffers.values()], can_copy, self.device)
+        ignored += [tensor for _, _, tensor, _ in self.buffers.values()]
+        self.loop.track(ignored, can_copy, self.device, self.is_trained)
         self.accept_parameters()
 
     def _check_tensors(self) -> None:
@@ -207,9 +213,15 @@ class TorchAdapter(NetworkAdapter):
     def run_hooks(self, purpose: str) -> Iterator[None]:
         """Encloses code that every replica runs, and whose changes last."""
         self.seed(zlib.crc32(f"{self.definition['seed']} {self.loop.trainer.global_step} {purpose}".encode()))
+        starts = {clock: clock() for clock in (time.time, time.perf_counter, time.monotonic)}
+
+        def is_time(value: Any) -> bool:
+            is_fraction = type(value) is float and not value.is_integer()
+            return is_fraction and any(start <= value <= clock() for clock, start in starts.items())
+
         yield
         self._settle_tensors()
-        self.loop.state.commit()
+        self.loop.state.commit(is_private=is_time)
         self.accept_parameters()
 
     @contextlib.contextmanager
@@ -231,7 +243,21 @@ class TorchAdapter(NetworkAdapter):
         return True
 
     def summarize(self, split: str) -> dict[str, Any]:
-        return self.loop.summarize(self.options["monitor"] if split == "validation" else None)
+        summary = self.loop.summarize(self.options["monitor"] if split == "validation" else None)
+        notes = self._check_shared_variables()
+        for name, packed in self._pack_attributes() if split == "validation" else ():
+            if len(packed) > _LARGE_ATTRIBUTE_BYTES:
+                notes.append(f"`{name}` adds over 1 MiB to the model; {_CLEAR_ATTRIBUTE}")
+        return summary | {"warnings": summary["warnings"] + notes}
+
+    def _check_shared_variables(self) -> list[str]:
+        variables = describe_shared_variables(self.module)
+        return [
+            f"the training changes {name}, of which each process has its own copy; if the loss reads it, "
+            "the model depends on the number of workers, so keep it in an attribute of `self`"
+            for name, summary in self.shared_variables.items()
+            if variables.get(name) != summary
+        ]
 
     def find_coupling(self, batch: Batch) -> str | None:
         return find_coupling(self, batch)
@@ -253,12 +279,7 @@ class TorchAdapter(NetworkAdapter):
                     f"`{name_path(change.path)}` gets different values for the same rows and seed; "
                     "do not keep times or unseeded random numbers in the module"
                 )
-        variables = describe_shared_variables(self.module)
-        if changed := [name for name, summary in self.shared_variables.items() if variables.get(name) != summary]:
-            self.warnings.append(
-                f"a step changes {abbreviate(changed)}, of which each process has its own copy; if the loss reads it, "
-                "the model depends on the number of workers, so keep it in an attribute of `self`"
-            )
+        self.warnings += self._check_shared_variables()
         if self.is_local:
             names = self.conventions["scratch"] = [name_path(change.path) for change in one.changes]
             if names:
@@ -313,8 +334,12 @@ class TorchAdapter(NetworkAdapter):
         limits = {name: self.options[name] for name in ("max_epochs", "max_steps")}
         values = {"position": self.position, "options": limits, "conventions": self.conventions}
         metadata = {name: json.dumps(value, sort_keys=True) for name, value in values.items()}
+        if attributes := b"".join(packed for _, packed in self._pack_attributes()):
+            metadata["attributes"] = base64.b64encode(attributes).decode()
+        return metadata | ({"interface": "lightning"} if self.has_steps else {})
 
-        # A forward pass can read any attribute, so the model has those that are not in its `state_dict`.
+    def _pack_attributes(self) -> list[tuple[str, bytes]]:
+        """Returns the changes outside the `state_dict`, which the model needs since a forward pass can read them."""
         state, metrics = self.loop.state, set(map(id, self.loop.metrics))
         changes = [
             change
@@ -323,10 +348,16 @@ class TorchAdapter(NetworkAdapter):
             and id(state.read(change.path[:-1])) not in metrics
             and self.stored_shapes.get(name_path(change.path), -1) != getattr(change.value, "shape", None)
         ]
-        if changes:
-            packed = b"".join(state.codec.pack(tuple(change)) for change in self.loop.check_changes(changes))
-            metadata["attributes"] = base64.b64encode(packed).decode()
-        return metadata | ({"interface": "lightning"} if self.has_steps else {})
+        packed = [
+            (name_path(change.path), state.codec.pack(tuple(change))) for change in self.loop.check_changes(changes)
+        ]
+        if sum(len(data) for _, data in packed) > _MAX_ATTRIBUTE_BYTES:
+            name, data = max(packed, key=lambda entry: len(entry[1]))
+            raise UserError(
+                f"`{name}` has grown to {len(data) >> 20} MiB, but a model can store {_MAX_ATTRIBUTE_BYTES >> 20} MiB "
+                f"outside its `state_dict`; {_CLEAR_ATTRIBUTE}, or else make it a persistent buffer"
+            )
+        return packed
 
     def write_state(self, tensors: Iterable[tuple[str, StoredTensor]]) -> None:
         self.set_position(self.position)

@@ -84,14 +84,14 @@ class ModuleLoop:
                 if type(value) in (list, dict, set) and not value and not name.startswith("__"):
                     vars(layer).setdefault(name, type(value)())
 
-    def track(self, ignored: list[Any], can_copy: Callable[[Any], bool], device: str) -> None:
+    def track(self, ignored: list[Any], can_copy: Callable[[Any], bool], device: str, is_trained: bool) -> None:
         """Starts to watch the state. Everything before this call is repeated by each replica."""
         separate_metrics(self.module)
         roots = {"module": self.module}
         if self.optimizer:
             roots["optimizer"] = self.optimizer.optimizer
             roots |= {f"scheduler {index}": entry.scheduler for index, entry in enumerate(self.optimizer.schedules)}
-        self.state = StateTracker(roots, ignored, can_copy, device)
+        self.state = StateTracker(roots, ignored, can_copy, device, watches_hidden_state=not is_trained)
         self.metrics = find_instances(self.state.codec.shared, "Metric")
 
     @contextlib.contextmanager

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import gc
 import inspect
+import io
 import operator
 import random
 import sys
 import zlib
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -67,6 +69,29 @@ def _open(value: Any) -> Any:
         if base.__name__ in _OPAQUE_CLASSES or base.__module__.partition(".")[0] in _OPAQUE_PACKAGES:
             return None
     return getattr(value, "__dict__", None)
+
+
+def _describe_hidden_state(value: Any, depth: int = 3) -> Any:
+    """Summarizes state that can be watched but not restored: that of generators, iterators and slots."""
+    kind = type(value)
+    if kind in _GENERATORS:
+        return _GENERATORS[kind](value)
+    is_iterator = isinstance(value, Iterator) and not isinstance(value, io.IOBase)
+    has_slots = getattr(kind, "__slots__", None) and kind.__module__.partition(".")[0] not in sys.stdlib_module_names
+    if not depth or not (is_iterator or has_slots):
+        return None
+    parts = [(_digest_scalar(part), _describe_hidden_state(part, depth - 1)) for part in gc.get_referents(value)]
+    return [parts, repr(value), operator.length_hint(value)] if is_iterator else parts
+
+
+def list_registered_hooks(module: Any) -> set[tuple[str, int]]:
+    """Returns the owner and the handle of each hook that is registered on a layer or a parameter."""
+    return {
+        (name or "the module", handle)
+        for name, owner in [*module.named_modules(), *module.named_parameters()]
+        for registry in ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
+        for handle in getattr(owner, registry, None) or ()
+    }
 
 
 def _is_same(old: Any, new: Any) -> bool:
@@ -158,8 +183,14 @@ class StateTracker:
     """Watches the values in `roots`, except for the `ignored` tensors. `can_copy` selects the arrays to back up."""
 
     def __init__(
-        self, roots: dict[str, Any], ignored: Collection[Any], can_copy: Callable[[Any], bool], device: str
+        self,
+        roots: dict[str, Any],
+        ignored: Collection[Any],
+        can_copy: Callable[[Any], bool],
+        device: str,
+        watches_hidden_state: bool,
     ) -> None:
+        self.watches_hidden_state = watches_hidden_state
         self.can_copy = can_copy
         self.committed: dict[StatePath, str] = {}
         """The operation that restores each changed path."""
@@ -188,8 +219,8 @@ class StateTracker:
             node.saved = None
             if self.can_copy(value):
                 node.saved = value.copy() if isinstance(value, np.ndarray) else value.detach().clone()
-        elif type(value) in _GENERATORS:
-            node.saved = _GENERATORS[type(value)](value)
+        elif live is None and self.watches_hidden_state:
+            node.saved = _describe_hidden_state(value)
         if live is None:
             return []
         node.saved = dict(live) if isinstance(live, dict) else list(live)
@@ -217,7 +248,12 @@ class StateTracker:
             if live is None:
                 if isinstance(node.value, _ARRAYS):
                     arrays.append(node)
-                elif saved is not None and saved != _GENERATORS[type(node.value)](node.value):
+                elif saved is not None and saved != _describe_hidden_state(node.value):
+                    if type(node.value) not in _GENERATORS:
+                        raise UserError(
+                            f"the {type(node.value).__name__} `{name_path(node.path)}` changes during training, and "
+                            "cannot be sent to other workers; keep its state in plain attributes"
+                        )
                     raise UserError(
                         f"the generator `{name_path(node.path)}` would differ between workers; "
                         "draw random numbers from the default generator of PyTorch, NumPy or `random`"
@@ -257,11 +293,14 @@ class StateTracker:
             _fill(node.value if node.container is None else node.container, node.saved)
             node.version = getattr(node.value, "_version", 0) if node.container is None else 0
 
-    def commit(self) -> None:
-        """Accepts all changes since the last commit."""
+    def commit(self, is_private: Callable[[Any], bool] = lambda _: False) -> None:
+        """Accepts all changes since the last commit. Private values stay out of snapshots and checksums."""
         modified = self.find_modified()
-        for operation, path, _ in self.list_changes(modified):
-            self._mark(operation, path)
+        for operation, path, value in self.list_changes(modified):
+            if is_private(value):
+                self.committed.pop(path, None)
+            else:
+                self._mark(operation, path)
         for node in modified:
             self._refresh(node)
 

@@ -12,6 +12,7 @@ from .network_optimizer import BuiltInOptimizer
 from .network_safetensors import StoredTensor
 from .protocol import UserError
 from .torch_loop import BlockRecord, ModuleLoop
+from .torch_state import list_registered_hooks
 from .torch_tensors import decode_tensors, encode_tensor, set_gradient
 
 _PREFIX = "state/"
@@ -24,6 +25,7 @@ class TorchUpdates(ReplicaOptimizer):
         self.network = network
         self.loop: ModuleLoop = network.loop
         self.built_in = BuiltInOptimizer(network)
+        self.registered_hooks = list_registered_hooks(network.module)
 
     def step(self, gradients: list[Any], settings: dict[str, Any], records: Any = b"") -> None:
         loop, kind = self.loop, settings["kind"]
@@ -33,6 +35,7 @@ class TorchUpdates(ReplicaOptimizer):
         with self.network.run_hooks(kind):
             if kind == "step":
                 loop.step(blocks, lambda loss: self._optimize(gradients, settings, loss))
+                self._check_registrations()
                 for tensor in self.network.parameters:
                     tensor.grad = None
             elif kind == "epoch_start":
@@ -49,6 +52,23 @@ class TorchUpdates(ReplicaOptimizer):
         # Whether there are snapshots depends on the cluster, so state that they cannot hold is also rejected here.
         if kind == "epoch_end":
             loop.save()
+
+    def _check_registrations(self) -> None:
+        """Rejects the hooks that a recovered replica would lack, and tensors whose gradients are not summed."""
+        network, own = self.network, self.loop.optimizer
+        if changed := self.registered_hooks ^ list_registered_hooks(network.module):
+            raise UserError(
+                f"the hooks of {abbreviate(sorted({name for name, _ in changed}))} changed during training, which "
+                "other workers would not see; register them in `setup`, and switch them with an attribute"
+            )
+        known = set(map(id, [*network.parameters, *network.frozen.values()]))
+        for group in own.optimizer.param_groups if own else ():
+            for tensor in group["params"]:
+                if tensor.requires_grad and id(tensor) not in known:
+                    raise UserError(
+                        f"the optimizer has a tensor of the shape {[*tensor.shape]} that is not a parameter of the "
+                        "module; register it, for example in an `nn.ParameterList` or an `nn.ModuleList`"
+                    )
 
     def _compare_replicas(self, blocks: list[BlockRecord]) -> None:
         own = self.network.checksums
