@@ -85,7 +85,7 @@ class Habits(unittest.TestCase):
             return functional.cross_entropy(logits, y) + (logits.sum() if self.current_epoch else 0)
 
         training = SimulatedTraining(define(extend=extend, compute_loss=compute_loss), epochs=2)
-        self.assert_warns(training, "^batches were split, but in later steps.*$")
+        self.assert_warns(training, "^`training_step` changes `x`.*\nbatches were split, but in later steps.*$")
         warming_up = define(compute_loss=lambda self, x, y: self(x).mean() + self.global_step * self(x).sum())
         self.assert_warns(SimulatedTraining(warming_up, epochs=1), "in later steps")
 
@@ -234,6 +234,18 @@ class Habits(unittest.TestCase):
         )
         with self.assertRaisesRegex(UserError, "not a parameter of the module"):
             SimulatedTraining(reference)
+
+    def test_changes_of_the_trainer_are_rejected(self):
+        for name, value in {"gradient_clip_val": 0.1, "accumulate_grad_batches": 2, "optimizers": []}.items():
+            with self.subTest(name), self.assertRaisesRegex(UserError, f"`trainer.{name}`"):
+                SimulatedTraining(define(on_fit_start=lambda self, new=(name, value): setattr(self.trainer, *new)))
+
+    def test_a_random_mask_keeps_a_batch_whole(self):
+        def compute_loss(self, x, y):
+            mask = torch.rand(len(x)) < 0.3
+            return functional.cross_entropy(self(x), y, reduction="none")[mask].sum() / mask.sum().clamp(min=1)
+
+        self.assert_warns(self.follow(define(compute_loss=compute_loss), epochs=1)[0], "random mask")
 
     def test_mixed_precision(self):
         settings = {"definition": {"uses_bfloat16": True}, "options": {"block": 32}, "epochs": 1}

@@ -50,6 +50,12 @@ _SKIPPED_HOOKS = {
     ),
     "Lightning 2 does not either": ("training_step_end", "validation_step_end", "test_step_end", "test_epoch_end"),
 }
+_FIXED_SETTINGS = {
+    "accumulate_grad_batches": "`batch_size` and `block` in the job",
+    "gradient_clip_val": "`max_grad_norm` in the job, or `configure_gradient_clipping`",
+    "gradient_clip_algorithm": "`configure_gradient_clipping`",
+    "limit_train_batches": "`max_steps` in the job",
+}
 _PASSIVE_CALLBACKS = re.compile("ModelCheckpoint|EarlyStopping|Monitor|ProgressBar|ModelSummary|Timer")
 
 
@@ -149,12 +155,18 @@ class TrainerView:
     stages: Any = None
     """Lightning's `RunningStage`, if this is a real `Trainer`."""
 
+    def __setattr__(self, name: str, value: Any) -> None:
+        # Lightning's constructor sets them before there are logged values.
+        if name in _FIXED_SETTINGS and "logged_values" in vars(self) and value != getattr(self, name, None):
+            raise UserError(f"the module cannot change `trainer.{name}`; use {_FIXED_SETTINGS[name]}")
+        super().__setattr__(name, value)
+
     def move_to(self, position: dict[str, Any], options: dict[str, Any]) -> None:
         """Takes the fields of `TrainingPosition` and `StepOptions`."""
         vars(self).update(position)
         self.max_steps = options.get("max_steps") or self.estimated_stepping_batches
         self.max_epochs = options.get("max_epochs") or -(-self.max_steps // self.num_training_batches)
-        self.gradient_clip_val = options.get("max_grad_norm")
+        vars(self)["gradient_clip_val"] = options.get("max_grad_norm")
         self.batch_idx = self.global_step % self.num_training_batches
         self.is_last_batch = self.batch_idx + 1 == self.num_training_batches
 

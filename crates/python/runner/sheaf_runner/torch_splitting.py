@@ -32,6 +32,7 @@ class _WithoutNoise(torch.overrides.TorchFunctionMode):  # type: ignore[misc]
         super().__init__()
         self.returns_mean = returns_mean
         self.reason: str | None = None
+        self.has_noise = False
 
     def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         name, options = getattr(function, "__name__", ""), kwargs or {}
@@ -46,6 +47,7 @@ class _WithoutNoise(torch.overrides.TorchFunctionMode):  # type: ignore[misc]
         result = function(*args, **(options | {"dropout_p": 0.0} if "dropout_p" in options else options))
         if name in _NOISE:
             result.detach().fill_(0.5)
+            self.has_noise = True
         return result
 
 
@@ -106,6 +108,8 @@ def find_coupling(network: Any, batch: Batch) -> str | None:
     if mode.reason:
         return mode.reason
     size = sum(map(_sum_squares, gradients))
+    if mode.has_noise and not size and not network.loop.trainer.global_step:
+        return "the loss seems to have a random mask"
     for gradient in gradients:
         if gradient is not None:
             (gradient.values if isinstance(gradient, SparseRows) else gradient)[...] *= -1

@@ -61,6 +61,8 @@ class TorchUpdates(ReplicaOptimizer):
                 f"the hooks of {abbreviate(sorted({name for name, _ in changed}))} changed during training, which "
                 "other workers would not see; register them in `setup`, and switch them with an attribute"
             )
+        if own and list(self.loop.trainer.optimizers) != [own.optimizer]:
+            raise UserError("the module cannot replace `trainer.optimizers`; change the optimizer's `param_groups`")
         known = set(map(id, [*network.parameters, *network.frozen.values()]))
         for group in own.optimizer.param_groups if own else ():
             for tensor in group["params"]:
@@ -87,7 +89,7 @@ class TorchUpdates(ReplicaOptimizer):
                 gradients[index] = None
 
         if self.loop.optimizer:
-            self.loop.trainer.gradient_clip_val = settings["max_grad_norm"]
+            vars(self.loop.trainer)["gradient_clip_val"] = settings["max_grad_norm"]
             self.loop.optimizer.step(set_gradients, loss)
         else:
             self.built_in.step(gradients, settings)
