@@ -56,6 +56,18 @@ class Forecasts(ForecastCase):
         rows = self.forecast("released@1", pd.read_parquet(self.folder / "released.parquet"))
         pd.testing.assert_frame_equal(rows, self.read("expected.parquet"), check_exact=True)
 
+    def test_only_a_champion_with_the_same_features_is_replaced_in_full_tier(self):
+        with tarfile.open(Path(__file__).parent / "released_records" / "forecast.tar.xz") as archive:
+            archive.extractall(self.folder, filter="data")
+        publish = {"promote": {"to": "champion", "metric": "mae", "by": -1e9}}
+        sections = SECTIONS | {"forecast": {"horizon": 7, "known": "price"}, "train": LINEAR, "publish": publish}
+        for version in (1, 2):
+            self.sheaf(f"models promote released@{version} champion")
+            self.write("released", tables={"rows": "released.parquet"}, seed=version, **sections)
+            promotion = self.ask("run released.yaml --workers 1")["promotion"]
+            self.assertEqual(promotion["promoted"], version == 2, promotion["text"])
+            self.assertEqual("another release" in promotion["text"], version == 1)
+
     def test_a_call_in_sql_is_referred_to_sheaf_predict(self):
         for query in (b"SELECT * FROM ML.PREDICT(MODEL sales, TABLE past)", b"SELECT predict('sales', *) FROM past"):
             done = self.sheaf("sql --workers 1 --table past=sales.parquet", codes=range(1, 100), given=query)

@@ -148,7 +148,10 @@ class Calendars(ForecastCase):
 
         with self.assertRaisesRegex(AssertionError, "keeps the holidays"):
             self.predict(rows, "--table holidays=holidays.parquet")
-        (self.folder / "holidays.parquet").unlink()
+        (self.folder / "holidays.parquet").rename(self.folder / "newer.parquet")
+        self.write("replaced", model="calendar@production", tables={"holidays": "newer.parquet"})
+        with self.assertRaisesRegex(AssertionError, "keeps the holidays"):
+            self.sheaf("run replaced.yaml --workers 1")
         future, warnings = self.predict(rows[is_past])
         self.assertEqual(list(future.day), list(rows.day[~is_past]))
         np.testing.assert_allclose(future.prediction, rows.units[~is_past], atol=20)

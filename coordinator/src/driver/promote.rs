@@ -95,6 +95,19 @@ async fn find_promotion_blocker(
         return Ok(Some(format!("{} rolled it back at {}", change.reason.author, change.changed_at)));
     }
     let record = registry.resolve(&champion.pinned_reference()).await?;
+    let describe_examples = |job: &Job| {
+        let settings = &job.forecast.as_ref()?.examples;
+        let frequency = settings.frequency?;
+        Some((settings.method.is_some(), settings.predicts_ratio, frequency, settings.seasons_at(frequency)))
+    };
+    if describe_examples(&record.job) != describe_examples(job) {
+        return Ok(Some(format!(
+            "the forecast features of {} are those of another release, frequency, season or objective, so the comparison may be \
+             unfair",
+            champion.pinned_reference()
+        )));
+    }
+
     let inputs = ModelArtifact::load(&registry.documents(), &champion.artifact, &champion.sha256).await?.pipeline.inputs;
     let changed_column = first_changed_column(
         record.job.sql(),

@@ -82,6 +82,10 @@ async fn resolve(sources: &ValidationSources<'_>, job: &Job, reference: &str) ->
             None => {
                 let artifact = ModelArtifact::load(sources.documents, &record.artifact, &record.sha256).await?;
                 let mut existing = ExistingModelJob::new(job, reference, &record, &artifact.pipeline);
+                let replaced = job.tables.iter().filter(|table| {
+                    !record.job.tables.iter().any(|trained| trained.path == table.path && trained.sql == table.sql)
+                });
+                existing.job.check_holidays_kept(replaced.map(|table| &table.name))?;
                 Box::pin(follow_moved_tables(&sources.execution.stores, sources.registry, &mut existing.job)).await?;
                 Box::pin(pin_table_versions(&sources.execution.stores, &mut existing.job)).await?;
                 Ok(existing)
