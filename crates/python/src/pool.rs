@@ -12,9 +12,10 @@ use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment, UserCodeScop
 use crate::lock;
 use crate::process::{POLL_INTERVAL, PythonProcess};
 
-/// The time after which an idle subprocess of a job ends.
-const JOB_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for a served model, whose next request would have to wait for a new subprocess.
+/// The bounds of the time after which an idle subprocess of a job ends.
+const MIN_JOB_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_JOB_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The idle timeout for a served model, whose next request would have to wait for a new subprocess.
 const SERVING_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The number of idle subprocesses that are kept in addition to those that one job can use.
 const SPARE_PROCESSES: usize = 16;
@@ -24,6 +25,13 @@ const GPU_TIME_SLICE: Duration = Duration::from_secs(60);
 const GPU_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that shutdown waits for cancelled calls to return.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the idle timeout of a job's subprocess that was `age` old after its last call.
+///
+/// A replica is idle while another worker starts one. If it ended meanwhile, the workers would restart in turns.
+fn choose_job_idle_timeout(age: Duration) -> Duration {
+    (2 * age).clamp(MIN_JOB_IDLE_TIMEOUT, MAX_JOB_IDLE_TIMEOUT)
+}
 
 /// The identity of one call.
 pub(crate) struct Caller {
@@ -152,7 +160,8 @@ impl ProcessPool {
     /// Ends the subprocesses that have been idle for too long at the time `now`.
     pub(crate) fn remove_expired(&self, now: Instant) {
         let is_expired = |idle: &mut IdleProcess| {
-            let timeout = if idle.last_caller.job.is_some() { JOB_IDLE_TIMEOUT } else { SERVING_IDLE_TIMEOUT };
+            let age = idle.since.saturating_duration_since(idle.process.started);
+            let timeout = if idle.last_caller.job.is_some() { choose_job_idle_timeout(age) } else { SERVING_IDLE_TIMEOUT };
             now.saturating_duration_since(idle.since) > timeout
         };
         let expired: Vec<IdleProcess> = lock(&self.state).idle.extract_if(.., is_expired).collect();
@@ -193,5 +202,16 @@ impl Drop for ProcessLease<'_> {
         drop(state);
         self.pool.changed.notify_all();
         drop(evicted);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, choose_job_idle_timeout};
+
+    #[test]
+    fn a_slow_subprocess_outlasts_the_start_of_another() {
+        let timeouts = [1, 90, 7200].map(|age| choose_job_idle_timeout(Duration::from_secs(age)).as_secs());
+        assert_eq!(timeouts, [60, 180, 600]);
     }
 }
