@@ -7,16 +7,16 @@ prints CPU seconds in all and inside the pipeline. Sheaf limits PyTorch to AVX2 
 """
 
 import argparse
-import ctypes
 import json
-import os
 import shutil
 import sys
 import tempfile
 from pathlib import Path
 
 import pandas as pd
-from torch_ddp import PR_SET_CHILD_SUBREAPER, measure
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "suite"))
+from processes import run_group
 
 MODEL = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
 BATCH_SIZE = 32
@@ -72,8 +72,7 @@ def main() -> None:
     parser.add_argument("--program", type=Path, default="target/release/sheaf")
     parser.add_argument("--texts", type=Path, required=True)
     args = parser.parse_args()
-    assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
-    os.environ.update(SHEAF_WORKER_PYTHON=sys.executable, OMP_NUM_THREADS="1", TOKENIZERS_PARALLELISM="false")
+    environment = {"SHEAF_WORKER_PYTHON": sys.executable, "OMP_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false"}
     commands = {
         "sheaf": [str(args.program.resolve()), "run", "job.yaml", "--workers", "1", "--threads", "1", "--quiet"],
         "loop": [sys.executable, "sentiment.py", MODEL, str(BATCH_SIZE)],
@@ -83,9 +82,9 @@ def main() -> None:
         shutil.copy(args.texts, folder / "reviews.parquet")
         write_job(folder)
         for name, command in commands.items():
-            seconds, _ = measure([command], folder)
+            usage, _, _ = run_group([command], folder, environment)
             calls = [float(line) for line in (folder / "calls.log").read_text().split()]
-            print(f"{name}: {seconds:.1f} s, of which {sum(calls):.1f} s in {len(calls)} calls", flush=True)
+            print(f"{name}: {usage.cpu_s:.1f} s, of which {sum(calls):.1f} s in {len(calls)} calls", flush=True)
         found, expected = (pd.read_parquet(folder / name).set_index("review_id").label.to_dict() for name in commands)
         assert found == expected, "the labels differ"
 

@@ -42,10 +42,13 @@ class Dataset:
     layout: Literal["file", "partitions", "small-files"] = "file"
     # Generates a table of fixed size, which is joined to the rows on its first column.
     lookup: Callable[[], pl.DataFrame] | None = None
+    has_test_rows: bool = True
 
     def count_rows(self, scale: float) -> int:
         """Returns the number of all rows. Every tenth one is a test row, unless the generator writes `part`."""
-        return max(MIN_ROWS, round(self.train_rows * scale)) * 10 // 9
+        rows = max(MIN_ROWS, round(self.train_rows * scale))
+        # The two ranks of DistributedDataParallel need the same number of rows.
+        return rows * 10 // 9 if self.has_test_rows else rows - rows % 2
 
     def file_name(self, scale: float) -> str:
         stem = f"{self.generator.__name__}-{self.count_rows(scale)}"
@@ -58,7 +61,7 @@ class Dataset:
             return
         part = pl.when(pl.int_range(rows) % 10 == 9).then(pl.lit("test")).otherwise(pl.lit("train"))
         table = self.generator(np.random.default_rng(SEED), rows)
-        if "part" not in table:
+        if self.has_test_rows and "part" not in table:
             table = table.with_columns(part=part)
         if self.lookup:
             self.write_file(self.lookup(), locate_lookup(path))
@@ -222,6 +225,13 @@ def multiclass(random: Generator, rows: int) -> pl.DataFrame:
     x = features.to_numpy().T
     scores = weights @ x + 0.3 * x[:CLASSES] * x[CLASSES : 2 * CLASSES] + random.gumbel(size=(CLASSES, rows))
     return features.with_columns(label=pl.Series(scores.argmax(axis=0).astype(np.int8)))
+
+
+def signals(random: Generator, rows: int) -> pl.DataFrame:
+    """Returns 256 floats, of which the first ten are the logits of the classes."""
+    x = random.standard_normal((256, rows), dtype=np.float32)
+    scores = x[:CLASSES] + random.gumbel(size=(CLASSES, rows))
+    return to_frame(x).with_columns(label=pl.Series(scores.argmax(axis=0)))
 
 
 def blobs(random: Generator, rows: int) -> pl.DataFrame:

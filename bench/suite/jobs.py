@@ -2,6 +2,7 @@
 
 import json
 import math
+import shutil
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,8 @@ from typing import Any
 import polars as pl
 from datasets import SEED, customers, locate_lookup
 from workloads import WORKLOADS
+
+TORCH_CODE = Path(__file__).parent / "peers/ddp.py"
 
 
 @dataclass(frozen=True)
@@ -66,6 +69,11 @@ def prepare(name: str, directory: Path, scale: float) -> Job:
         "train": workload.train,
         "evaluate": {"metrics": [workload.metric], "splits": ["test"]},
     }
+    if not workload.dataset.has_test_rows:
+        del sections["split"], sections["evaluate"]["splits"]
+    if workload.is_torch:
+        shutil.copy(TORCH_CODE, directory)
+        sections["python"] = {"code": TORCH_CODE.name}
     if workload.dataset.lookup:
         lookup = locate_lookup(table)
         key = next(iter(pl.read_parquet_schema(lookup)))

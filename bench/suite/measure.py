@@ -137,8 +137,8 @@ def main() -> None:
     results = measure_all(arguments) if arguments.program else load(arguments.results)
     if not results.workloads:
         return
-    tables = [report.render_summary(results), report.render_details(results), report.render_comparison(results)]
-    print("\n\n".join(filter(None, tables)))
+    renderers = [report.render_summary, report.render_torch, report.render_details, report.render_comparison]
+    print("\n\n".join(filter(None, (render(results) for render in renderers))))
     if arguments.write_docs:
         report.write_docs(results)
     if any(outcome.error for outcomes in results.workloads.values() for outcome in outcomes.values()):

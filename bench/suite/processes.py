@@ -1,9 +1,11 @@
 """CPU time, wall time, page faults, disk writes and peak proportional set size (PSS) of a process tree, on Linux."""
 
 import contextlib
+import json
 import os
 import resource
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -115,3 +117,9 @@ def run(command: list[str], environment: dict[str, str] | None = None) -> tuple[
     if process.returncode:
         raise RunError(f"exit code {process.returncode}: {(errors or output).strip()[-2000:]}")
     return usage, peak.result(), output
+
+
+def run_group(commands: list[list[str]], directory: Path, environment: dict[str, str]) -> tuple[Usage, float, str]:
+    """Like `run`, for commands that run side by side. The usage also includes descendants that outlive them."""
+    launcher = Path(__file__).with_name("run_group.py")
+    return run([sys.executable, str(launcher), str(directory), json.dumps(commands)], environment)

@@ -13,6 +13,7 @@ from workloads import WORKLOADS
 DOCS = Path(__file__).resolve().parents[2] / "docs/benchmarks.md"
 BEGIN, END = "<!-- BEGIN bench/suite -->", "<!-- END bench/suite -->"
 SPARK = "spark"
+DDP = "ddp"
 MEASURES = ("cpu_s", "wall_s", "pss_mib")
 RATIO_HEADER = ["CPU ratio", "Wall ratio", "Memory ratio"]
 COUNT_HEADER = ["Page faults", "MiB written", "MiB sent", "Coordinator rounds"]
@@ -118,7 +119,7 @@ def select_outcomes(results: Results, systems: list[str]) -> dict[str, dict[str,
 
 def split_by_peer(results: Results) -> dict[str, dict[str, dict[str, Outcome]]]:
     """Returns the workloads that have a single-machine library, and those that have Spark, each under a title."""
-    groups = {"the fastest library": [peer for peer in PEERS if peer != SPARK], "Spark MLlib": [SPARK]}
+    groups = {"the fastest library": [peer for peer in PEERS if peer not in (SPARK, DDP)], "Spark MLlib": [SPARK]}
     return {
         title: {name: found for name, found in select_outcomes(results, [SHEAF, *peers]).items() if len(found) > 1}
         for title, peers in groups.items()
@@ -138,6 +139,32 @@ def render_summary(results: Results) -> str:
             header = [f"Against {title}", *RATIO_HEADER, "Peer", "CPU s, Sheaf : peer", "Test metric", "Rounds"]
             blocks.append(format_table(header, rows + format_geometric_means(workloads)))
     return "\n\n".join(blocks)
+
+
+def render_torch(results: Results) -> str:
+    """Returns the comparison with DistributedDataParallel, or nothing if it did not run."""
+    rows = []
+    for name, outcomes in select_outcomes(results, [SHEAF, DDP]).items():
+        if DDP not in outcomes:
+            continue
+        row = [f"`{name}`: {WORKLOADS[name].title}{format_failures(outcomes)}"]
+        if compute_ratios(outcomes):
+            for measure in ("cpu_s", "epoch_cpu_s", "wall_s", "epoch_wall_s"):
+                own, peer = (getattr(outcomes[system].median(), measure) for system in (SHEAF, DDP))
+                row.append(f"{own / peer:.2f} ({own:.2f} : {peer:.2f})")
+            row.append(" : ".join(format_metric(outcomes[system].median().metric) for system in (SHEAF, DDP)))
+            row.append(str(min(len(outcome.rounds) for outcome in outcomes.values())))
+        rows.append(row)
+    header = [
+        "Ratio (seconds, Sheaf : DDP)",
+        "CPU",
+        "CPU per epoch",
+        "Wall",
+        "Wall per epoch",
+        "Training loss",
+        "Rounds",
+    ]
+    return format_table(header, rows) if rows else ""
 
 
 def render_details(results: Results) -> str:

@@ -23,6 +23,9 @@ class Round:
     bytes_sent: int | None = None
     coordinator_rounds: int | None = None
     files: int | None = None
+    # The times of each epoch of PyTorch training after the first.
+    epoch_cpu_s: float | None = None
+    epoch_wall_s: float | None = None
 
 
 def sum_job_counts(job_results: list[Any]) -> dict[str, int]:

@@ -11,6 +11,7 @@ from typing import Any
 
 import polars as pl
 import processes
+import torch_training
 from jobs import Job
 from metrics import METRICS
 from processes import CORES, RunError
@@ -76,6 +77,8 @@ def evaluate_output(job: Job, output: Path) -> float:
 
 def measure_sheaf(build: Build, job: Job, store: Path) -> Round:
     workload = WORKLOADS[job.name]
+    if workload.is_torch:
+        return torch_training.measure_sheaf(build.program, job, store.parent)
     if job.calls or workload.is_pyspark:
         search_path = os.pathsep.join(filter(None, [str(build.python), os.environ.get("PYTHONPATH")]))
         environment = {"PYTHONPATH": search_path, "SHEAF_PROGRAM": str(build.program), "SHEAF_STORE": str(store)}
@@ -94,6 +97,8 @@ def measure_sheaf(build: Build, job: Job, store: Path) -> Round:
 
 
 def measure_peer(peer: str, job: Job, output: Path) -> Round:
+    if WORKLOADS[job.name].is_torch:
+        return torch_training.measure_ddp(job, output.parent)
     paths = [train_once(peer, job), output] if WORKLOADS[job.name].predict else []
     serial = run_peer(peer, job, 1, job.input, *paths)
     parallel = run_peer(peer, job, CORES, job.input, *paths)

@@ -6,6 +6,7 @@ from typing import Any, Literal
 import datasets
 from datasets import Dataset
 from metrics import PERCENTILE
+from processes import CORES
 
 
 @dataclass(frozen=True)
@@ -43,6 +44,10 @@ class Workload:
         return self.is_pyspark and not self.train
 
     @property
+    def is_torch(self) -> bool:
+        return self.train.get("algorithm") == "torch"
+
+    @property
     def multiclass(self) -> bool:
         return self.train.get("task") == "multiclass"
 
@@ -53,6 +58,17 @@ class Workload:
     @property
     def times_training(self) -> bool:
         return self.calls.method == "fit" if self.calls else not (self.predict or self.is_etl)
+
+
+def define_torch_workload(title: str, kind: str, rows: int, batch_size: int) -> Workload:
+    train = {"algorithm": "torch", "task": "multiclass", "module": "ddp:Net", "arguments": {"kind": kind}}
+    return Workload(
+        f"{title}, {rows:,} × 256, six epochs in batches of {batch_size:,}",
+        Dataset(datasets.signals, rows, has_test_rows=False),
+        train | {"epochs": 6, "batch_size": batch_size, "block": batch_size // CORES},
+        ("ddp",),
+        metric="log_loss",
+    )
 
 
 LOGISTIC = {"algorithm": "logistic_regression", "l2": 0, "tolerance": 1e-4, "max_iterations": 100}
@@ -365,6 +381,9 @@ WORKLOADS = {
         metric="total_quantity",
         is_pyspark=True,
     ),
+    "torch-mlp": define_torch_workload("Multilayer perceptron", "mlp", 131_072, 2_048),
+    "torch-cnn": define_torch_workload("CNN with batch normalization and dropout", "cnn", 16_384, 256),
+    "torch-transformer": define_torch_workload("Transformer with three layers", "transformer", 4_096, 128),
     "python-boosting": Workload(
         "Python, 10 fits of 100 trees, 1,000 × 20", SAMPLE, LEAF_WISE_BOOSTING, LEAF_WISE_PEERS, calls=Calls("fit", 10)
     ),

@@ -2,7 +2,7 @@
 
 A module has one function for each algorithm, named as in Sheaf, which takes a `Task` and returns the predictions for
 the test rows. For a search, that function's name starts with `search_`. For batch prediction the module also has
-`save_model` and `predict`, and for small calls from Python `fit` and `score`.
+`save_model` and `predict`, and for small calls from Python `fit` and `score`. Only `ddp` is a script instead.
 """
 
 from dataclasses import dataclass, field
@@ -40,5 +40,6 @@ PEERS = {
     "implicit": Peer("implicit", "implicit", "implicit", {"cg_steps": 3}),
     # With only one step, the NDCG is much lower.
     "implicit-two-steps": Peer("implicit, two CG steps", "implicit", "implicit", {"cg_steps": 2}),
+    "ddp": Peer("DistributedDataParallel", "ddp", "torch"),
     "spark": Peer("Spark", "spark", "pyspark"),
 }
