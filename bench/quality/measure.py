@@ -8,6 +8,7 @@ Needs Python 3.11. Outcomes are cached, and failures are retried by the next run
 """
 
 import argparse
+import json
 import sys
 from pathlib import Path
 
@@ -43,6 +44,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--baseline", type=parse_program, help="also compares with the default boosting of this executable")
     add("--seed", type=int, default=7, help="the seed of the split into training and test rows")
     add("--data", type=Path, default=Path(__file__).with_name(".work"), help="the directory of downloads and results")
+    add("--summary", type=Path, help="a JSON file for the comparisons of default boosting, which the manual shows")
     add("--list", action="store_true", help="downloads, loads and describes all tables, without training")
     arguments = parser.parse_args()
 
@@ -102,6 +104,8 @@ def main() -> None:
     print(report.render_results(results, descriptions))
     if any(len(outcomes) < len(systems) for outcomes in results.values()):
         sys.exit(1)
+    if arguments.summary:
+        arguments.summary.write_text(json.dumps(report.summarize_boosting(results)))
 
 
 if __name__ == "__main__":

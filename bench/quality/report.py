@@ -74,6 +74,19 @@ def combine(tables: dict[str, Comparison]) -> Comparison:
     )
 
 
+def summarize_boosting(results: Results) -> dict[str, dict[str, object]]:
+    """Returns the differences in loss from each peer, and the ratio of the CPU times, for bench/suite/publish.py."""
+    return {
+        peer: {
+            "tables": {name: str(part) for name, part in found.items()},
+            "mean": str(combine(found)),
+            "cpu_ratio": combine(found).cpu_ratio,
+        }
+        for own, peer in PAIRS
+        if own == "sheaf" and (found := compare_tables(results, own, peer))
+    }
+
+
 def format_table(header: list[str], rows: list[list[str]]) -> str:
     lines = [f"| {' | '.join(row)} |" for row in [header, *rows]]
     return "\n".join([lines[0], "|---" * len(header) + "|", *lines[1:]]) if rows else ""

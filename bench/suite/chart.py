@@ -1,43 +1,69 @@
-"""The SVG chart of Sheaf's speed-up on each workload, on a logarithmic axis."""
+"""The README's SVG chart: Sheaf's CPU time relative to its peers, as horizontal bars on a logarithmic axis."""
 
 import math
+import textwrap
+from dataclasses import dataclass
+from html import escape
 
-BAR_PITCH = 26
-PIXELS_PER_DOUBLING = 26
+WIDTH = 860
 MARGIN = 16
-# The height of the heading and the legend, and that of the workloads' names.
-HEADER = 76
-FOOTER = 124
-MIN_WIDTH = 560
-COLORS = ("#2b6cb0", "#dd6b20")
+HEADER = 72
+BAR_PITCH = 42
+LINE_PITCH = 16
+# The bars' range, which leaves room for their names and values.
+LEFT = 470
+RIGHT = 800
+NOTE_CHARACTERS = 130
+AHEAD = "#2b6cb0"
+BEHIND = "#c05621"
+GRAY = "#555"
 
 
-def draw(cpu_ratios: dict[str, dict[str, float]]) -> str:
-    """Returns a bar for each ratio of Sheaf's CPU time to a peer's. The keys are the kind of peer and the workload."""
-    bars = [
-        (name, 1 / ratio, color)
-        for color, ratios in zip(COLORS, cpu_ratios.values(), strict=True)
-        for name, ratio in ratios.items()
-    ]
-    bars.sort(key=lambda bar: (bar[2], bar[1]), reverse=True)
-    lengths = [round(PIXELS_PER_DOUBLING * math.log2(speed_up)) for _, speed_up, _ in bars]
-    axis = HEADER + max([0, *lengths])
-    bottom = axis - min([0, *lengths])
-    width = max(MIN_WIDTH, 2 * MARGIN + BAR_PITCH * len(bars))
+@dataclass(frozen=True)
+class Bar:
+    title: str
+    # The peer, and anything else that is needed to judge the ratio.
+    against: str
+    cpu_ratio: float
+    # The build and the hardware.
+    conditions: str
+
+
+def draw_text(x: int, y: int, text: str, size: int = 12, color: str = "black", anchor: str = "start") -> str:
+    return f'<text x="{x}" y="{y}" font-size="{size}" fill="{color}" text-anchor="{anchor}">{escape(text)}</text>'
+
+
+def draw(bars: list[Bar]) -> str:
+    """Returns the chart. If the bars were measured under different conditions, each refers to a footnote."""
+    bars = sorted(bars, key=lambda bar: bar.cpu_ratio)
+    notes = list(dict.fromkeys(bar.conditions for bar in bars))
+    marks = {note: f"[{number}]" if len(notes) > 1 else "" for number, note in enumerate(notes, 1)}
+    doublings = max(1, *(abs(math.log2(bar.cpu_ratio)) for bar in bars))
+    axis = (LEFT + RIGHT) // 2
     elements = [
         '<rect width="100%" height="100%" fill="white"/>',
-        f'<text x="{MARGIN}" y="24" font-size="15">CPU time of the peer ÷ that of Sheaf (higher is better)</text>',
-        f'<path d="M{MARGIN} {axis}H{width - MARGIN}" stroke="#444"/>',
+        draw_text(MARGIN, 28, "CPU time of Sheaf ÷ that of the other system (logarithmic axis)", 16),
+        draw_text(axis - 8, HEADER - 12, "← Sheaf takes less", color=AHEAD, anchor="end"),
+        draw_text(axis + 8, HEADER - 12, "Sheaf takes more →", color=BEHIND),
     ]
-    for index, (title, color) in enumerate(zip(cpu_ratios, COLORS, strict=True)):
-        elements.append(f'<text x="{MARGIN + 200 * index}" y="46" fill="{color}">■ Against {title}</text>')
-    for index, ((name, speed_up, color), length) in enumerate(zip(bars, lengths, strict=True)):
-        x = MARGIN + BAR_PITCH * index + BAR_PITCH // 2
-        label = f"{speed_up:.0f}" if speed_up >= 10 else f"{speed_up:.1f}" if speed_up >= 0.1 else f"{speed_up:.2f}"
+
+    y = HEADER
+    for bar in bars:
+        end = axis + round((RIGHT - axis) * math.log2(bar.cpu_ratio) / doublings)
+        color, gap, anchor = (AHEAD, -6, "end") if bar.cpu_ratio < 1 else (BEHIND, 6, "start")
+        value = f"{bar.cpu_ratio:.2f}×" if bar.cpu_ratio < 2 else f"{bar.cpu_ratio:.1f}×"
         elements += [
-            f'<path d="M{x} {axis}v{-length}" stroke="{color}" stroke-width="{BAR_PITCH - 5}"/>',
-            f'<text x="{x}" y="{axis - max(length, 0) - 4}" font-size="10" text-anchor="middle">{label}</text>',
-            f'<text transform="translate({x + 4} {bottom + 6}) rotate(-90)" text-anchor="end">{name}</text>',
+            draw_text(MARGIN, y + 14, bar.title, 14),
+            draw_text(MARGIN, y + 30, f"against {bar.against} {marks[bar.conditions]}".strip(), color=GRAY),
+            f'<path d="M{axis} {y + 18}H{end}" stroke="{color}" stroke-width="24"/>',
+            draw_text(end + gap, y + 23, value, 14, anchor=anchor),
         ]
-    attributes = f'viewBox="0 0 {width} {bottom + FOOTER}" font-family="sans-serif" font-size="12"'
+        y += BAR_PITCH
+    elements.append(f'<path d="M{axis} {HEADER - 24}V{y}" stroke="{GRAY}"/>')
+
+    for note, mark in marks.items():
+        for line in textwrap.wrap(f"{mark} {note}".strip(), NOTE_CHARACTERS):
+            y += LINE_PITCH
+            elements.append(draw_text(MARGIN, y, line, 11, GRAY))
+    attributes = f'viewBox="0 0 {WIDTH} {y + MARGIN}" font-family="sans-serif"'
     return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {attributes}>', *elements, "</svg>", ""])

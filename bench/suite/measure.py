@@ -3,7 +3,7 @@
     pip install -r bench/suite/requirements.txt
     python bench/suite/measure.py PROGRAM [WORKLOAD ...] --results results.json
     python bench/suite/measure.py PROGRAM [WORKLOAD ...] --baseline OLD_PROGRAM --systems sheaf
-    python bench/suite/measure.py --results results.json --write-docs
+    python bench/suite/measure.py --results results.json
 
 Without PROGRAM, the tables are rendered from the results file. The exit code is 1 if they contain a failed system.
 """
@@ -39,7 +39,6 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of rows or calls")
     parser.add_argument("--systems", default=",".join(known_systems), help="default: %(default)s")
     parser.add_argument("--results", type=Path, help="a JSON file to update; entries that are not measured are kept")
-    parser.add_argument("--write-docs", action="store_true", help="rewrites the tables, chart and data file in docs")
     arguments = parser.parse_intermixed_args()
     arguments.systems = arguments.systems.split(",")
     for given, known in ((arguments.workloads, list(WORKLOADS)), (arguments.systems, known_systems)):
@@ -109,10 +108,14 @@ def measure_workload(builds: list[Build], job: jobs.Job, selected: list[str], ro
     return outcomes
 
 
+def restrict_cores() -> None:
+    """Sets the affinity, which child processes inherit, so that a larger machine also measures two cores."""
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
+
+
 def open_results(arguments: argparse.Namespace) -> Results:
     """Restricts the cores, and returns the results to add to."""
-    # Child processes inherit the affinity, so a larger machine also measures two cores.
-    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
+    restrict_cores()
     path, hardware = arguments.results, describe_hardware()
     results = load(path) if path and path.exists() else Results(hardware, arguments.scale)
     if (results.hardware, results.scale) != (hardware, arguments.scale):
@@ -139,8 +142,6 @@ def main() -> None:
         return
     renderers = [report.render_summary, report.render_torch, report.render_details, report.render_comparison]
     print("\n\n".join(filter(None, (render(results) for render in renderers))))
-    if arguments.write_docs:
-        report.write_docs(results)
     if any(outcome.error for outcomes in results.workloads.values() for outcome in outcomes.values()):
         sys.exit(1)
 

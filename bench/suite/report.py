@@ -1,17 +1,12 @@
-"""The Markdown tables of the results, and their place in docs/benchmarks.md."""
+"""The Markdown tables of the results."""
 
 import statistics
 import textwrap
-from dataclasses import replace
-from pathlib import Path
 
-import chart
 from peers import PEERS
 from results import BASELINE, SHEAF, Outcome, Results, Round
 from workloads import WORKLOADS
 
-DOCS = Path(__file__).resolve().parents[2] / "docs/benchmarks.md"
-BEGIN, END = "<!-- BEGIN bench/suite -->", "<!-- END bench/suite -->"
 SPARK = "spark"
 DDP = "ddp"
 MEASURES = ("cpu_s", "wall_s", "pss_mib")
@@ -48,6 +43,10 @@ def compute_ratios(outcomes: dict[str, Outcome]) -> list[tuple[float, str]]:
     return [(getattr(sheaf, measure) / value, system) for measure, (value, system) in zip(MEASURES, best, strict=True)]
 
 
+def select_comparable(workloads: dict[str, dict[str, Outcome]]) -> dict[str, dict[str, Outcome]]:
+    return {name: outcomes for name, outcomes in workloads.items() if not WORKLOADS[name].unsuitable_solver}
+
+
 def format_geometric_means(workloads: dict[str, dict[str, Outcome]]) -> list[list[str]]:
     """Returns a row for the training workloads, and one for all workloads if there are others."""
     ratios = {name: found for name, outcomes in workloads.items() if (found := compute_ratios(outcomes))}
@@ -70,6 +69,8 @@ def format_failures(outcomes: dict[str, Outcome]) -> str:
 def format_summary(name: str, outcomes: dict[str, Outcome]) -> list[str]:
     """Returns Sheaf's ratio to the best peer by each measure, and the figures of Sheaf and the fastest peer."""
     row = [f"`{name}`: {WORKLOADS[name].title}{format_failures(outcomes)}"]
+    if reason := WORKLOADS[name].unsuitable_solver:
+        row[0] += f" (**not in the means:** {reason})"
     ratios, medians = compute_ratios(outcomes), compute_medians(outcomes)
     if not ratios:
         return row
@@ -126,18 +127,24 @@ def split_by_peer(results: Results) -> dict[str, dict[str, dict[str, Outcome]]]:
     }
 
 
-def render_summary(results: Results) -> str:
-    """Returns the comparison of Sheaf with its peers."""
-    measured = select_outcomes(results, [SHEAF, *PEERS]).values()
+def render_setup(results: Results) -> str:
+    """Returns the hardware, the versions and the scale."""
+    measured = results.workloads.values()
     versions = ", ".join(dict.fromkeys(outcome.version for outcomes in measured for outcome in outcomes.values()))
     blocks = [textwrap.fill(f"Hardware: {results.hardware}. Versions: {versions}.", 120, break_on_hyphens=False)]
     if results.scale != 1:
         blocks.append(f"**The numbers of rows and calls were multiplied by {results.scale}.**")
+    return "\n\n".join(blocks)
+
+
+def render_summary(results: Results) -> str:
+    """Returns the comparison of Sheaf with its peers."""
+    blocks = [render_setup(results)]
     for title, workloads in split_by_peer(results).items():
         if workloads:
             rows = [format_summary(name, outcomes) for name, outcomes in workloads.items()]
             header = [f"Against {title}", *RATIO_HEADER, "Peer", "CPU s, Sheaf : peer", "Test metric", "Rounds"]
-            blocks.append(format_table(header, rows + format_geometric_means(workloads)))
+            blocks.append(format_table(header, rows + format_geometric_means(select_comparable(workloads))))
     return "\n\n".join(blocks)
 
 
@@ -208,18 +215,3 @@ def render_comparison(results: Results) -> str:
         [format_change(name, pair) for name, pair in pairs.items()] + format_geometric_means(pairs),
     )
     return f"The ratios below are Sheaf ÷ baseline, and the other figures are baseline → Sheaf.\n\n{table}"
-
-
-def write_docs(results: Results) -> None:
-    """Writes the tables, the chart and the data file."""
-    before, _, rest = DOCS.read_text().partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not end:
-        raise SystemExit(f"{DOCS} has no place for the tables; add the lines {BEGIN} and {END}")
-    DOCS.write_text(f"{before}{BEGIN}\n\n{render_summary(results)}\n\n{END}{after}")
-    replace(results, workloads=select_outcomes(results, [SHEAF, *PEERS])).save(DOCS.with_suffix(".json"))
-    cpu_ratios = {
-        title: {name: ratios[0][0] for name, outcomes in workloads.items() if (ratios := compute_ratios(outcomes))}
-        for title, workloads in split_by_peer(results).items()
-    }
-    (DOCS.parent / "images/speed.svg").write_text(chart.draw(cpu_ratios))

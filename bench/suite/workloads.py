@@ -37,6 +37,8 @@ class Workload:
     calls: Calls | None = None
     # Whether `pyspark_program.py` is timed instead of a job.
     is_pyspark: bool = False
+    # Why the peers' solver does not suit the problem. Such a workload is left out of the means against peers.
+    unsuitable_solver: str | None = None
 
     @property
     def is_etl(self) -> bool:
@@ -238,6 +240,7 @@ WORKLOADS = {
         Dataset(datasets.dense, 90_000),
         SVM | {"loss": "hinge"},
         ("sklearn",),
+        unsuitable_solver="the peer stops at its iteration limit",
     ),
     # At this size, LIBLINEAR's dual solver is too slow, and scikit-learn's users choose SGD.
     "svm-large": Workload(
@@ -272,6 +275,7 @@ WORKLOADS = {
         {"algorithm": "quantile_regression", "quantile": PERCENTILE / 100, "l1": 0, "l2": 0},
         ("sklearn",),
         metric=f"quantile_loss@{PERCENTILE}",
+        unsuitable_solver="the peer is a general solver for linear programs",
     ),
     "isotonic": Workload(
         "Isotonic regression, 9,000,000 × 1",

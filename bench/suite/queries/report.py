@@ -2,17 +2,17 @@
 
 import statistics
 
-from report import RATIO_HEADER, compute_medians, compute_ratios, format_table
+from report import RATIO_HEADER, compute_medians, compute_ratios, format_table, render_setup
 from results import BASELINE, SHEAF, Outcome, Results
 
 from queries.workloads import WORKLOADS
 
 COMPARISONS = {
+    "Against the faster of DuckDB and polars": (SHEAF, ["duckdb", "polars"]),
     "Against plain DataFusion": (SHEAF, ["datafusion"]),
     "Against Spark in local mode": (SHEAF, ["spark"]),
     "Against Spark, both on three workers": ("sheaf-3", ["spark-3"]),
     "Against the baseline": (SHEAF, [BASELINE]),
-    "Against the faster of DuckDB and polars": (SHEAF, ["duckdb", "polars"]),
 }
 
 
@@ -47,15 +47,15 @@ def render_comparison(results: Results, title: str, system: str, peers: list[str
     return format_table([title, *RATIO_HEADER, "Peer", "CPU s, Sheaf : peer"], rows)
 
 
+def render_summary(results: Results) -> str:
+    comparisons = (render_comparison(results, title, *systems) for title, systems in COMPARISONS.items())
+    return "\n\n".join([render_setup(results), *filter(None, comparisons)])
+
+
 def render(results: Results) -> str:
     runs = [(name, *entry) for name, outcomes in results.workloads.items() for entry in outcomes.items()]
-    versions = ", ".join(dict.fromkeys(outcome.version for *_, outcome in runs))
-    blocks = [
-        f"Hardware: {results.hardware}. Scale: {results.scale:g}. Versions: {versions}.",
-        format_table(
-            ["Workload", "System", "CPU s", "Wall s", "Peak PSS, MiB", "MiB written", "Files", "Rounds"],
-            [[f"`{name}`", system, *format_outcome(outcome)] for name, system, outcome in runs],
-        ),
-        *(render_comparison(results, title, *systems) for title, systems in COMPARISONS.items()),
-    ]
-    return "\n\n".join(filter(None, blocks))
+    details = format_table(
+        ["Workload", "System", "CPU s", "Wall s", "Peak PSS, MiB", "MiB written", "Files", "Rounds"],
+        [[f"`{name}`", system, *format_outcome(outcome)] for name, system, outcome in runs],
+    )
+    return f"{details}\n\n{render_summary(results)}"
