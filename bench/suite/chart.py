@@ -13,7 +13,7 @@ LINE_PITCH = 16
 # The bars' range, which leaves room for their names and values.
 LEFT = 470
 RIGHT = 800
-NOTE_CHARACTERS = 130
+NOTE_CHARACTERS = 140
 AHEAD = "#2b6cb0"
 BEHIND = "#c05621"
 GRAY = "#555"
@@ -62,7 +62,7 @@ def draw(bars: list[Bar]) -> str:
     elements.append(f'<path d="M{axis} {HEADER - 24}V{y}" stroke="{GRAY}"/>')
 
     for note, mark in marks.items():
-        for line in textwrap.wrap(f"{mark} {note}".strip(), NOTE_CHARACTERS):
+        for line in textwrap.wrap(f"{mark} Build: {note}".strip(), NOTE_CHARACTERS):
             y += LINE_PITCH
             elements.append(draw_text(MARGIN, y, line, 11, GRAY))
     attributes = f'viewBox="0 0 {WIDTH} {y + MARGIN}" font-family="sans-serif"'
