@@ -1,8 +1,8 @@
 """Follows the tutorials in an empty directory, and compares each command's output with what the page shows.
 
-A code block that follows "as `NAME`:" is saved as that file. In a `console` block, `...` matches any text within a line,
-or any number of lines if it stands alone. A command that ends in `&` keeps running, and one whose comment starts with
-"repeat until" is repeated.
+A code block that follows "as `NAME`:" is saved as that file. In a `console` block, `...` matches any text within a
+line, or any number of lines if it stands alone. A command that ends in `&` keeps running, and one whose comment starts
+with "repeat until" is repeated.
 """
 
 import os
