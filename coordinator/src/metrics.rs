@@ -212,7 +212,7 @@ impl CoordinatorMetrics {
         self.inner.registry.encode_text()
     }
 
-    /// Returns the metrics of triggers, alerts and monitored models.
+    /// Returns the metrics of triggers, alerts, backups and monitored models.
     pub fn background(&self) -> &BackgroundTaskMetrics {
         &self.inner.background
     }
@@ -391,7 +391,7 @@ impl CoordinatorMetrics {
     pub fn reset_leader_gauges(&self) {
         self.refresh_gauges(&SchedulerStateMachine::new(SchedulingOptions::default(), Term(0)));
         self.inner.queries.observe_queries(0);
-        self.background().monitoring.clear();
+        self.background().clear();
         self.fleet().clear();
         self.lock_submission_times().clear();
     }

@@ -384,3 +384,17 @@ tests:
             exp_annotations:
               summary: "Jobs are waiting for a store that does not answer"
               description: "`sheaf jobs list` names the store. The jobs continue when it answers."
+  - name: SheafBackupsFail
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_backup_failing{namespace="a",instance="leader"}', values: 0x5 1x20}
+      - {series: 'sheaf_backup_failing{namespace="a",instance="follower"}', values: 0x26}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: SheafBackupsFail, exp_alerts: []}
+      - eval_time: 17m
+        alertname: SheafBackupsFail
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: warning}
+            exp_annotations:
+              summary: "The coordinators' state is not being backed up"
+              description: "A restore would lose the changes since the last backup. The leader's log has the error under the code record_not_saved."

@@ -132,6 +132,13 @@ groups:
         annotations:
           summary: "Jobs are waiting for a store that does not answer"
           description: "`sheaf jobs list` names the store. The jobs continue when it answers."
+      - alert: SheafBackupsFail
+        expr: max by (namespace) (sheaf_backup_failing) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The coordinators' state is not being backed up"
+          description: "A restore would lose the changes since the last backup. The leader's log has the error under the code record_not_saved."
   - name: sheaf-models
     rules:
       - alert: SheafServeErrors

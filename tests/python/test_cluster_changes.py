@@ -1,10 +1,24 @@
 """Rejected and failed changes of a cluster from `sheaf cluster up`, and the loss of its only coordinator."""
 
+import contextlib
+import os
 import re
 import shutil
+import signal
+import time
+import urllib.request
 
 from local_cluster_case import LocalClusterCase
 from managed_cluster import wait_for
+
+
+@contextlib.contextmanager
+def pausing(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
 
 
 class ClusterChanges(LocalClusterCase):
@@ -54,10 +68,30 @@ class ClusterChanges(LocalClusterCase):
         self.check_state()
         self.down()
 
+    def read_backup_metric(self, name):
+        with urllib.request.urlopen(f"http://{(self.folder / 'admin').read_text().strip()}/metrics") as response:
+            return int(re.search(rf"\nsheaf_backup_{name} (\d+)", response.read().decode())[1])
+
+    def check_failed_backup(self, backups):
+        wait_for(lambda: self.read_backup_metric("timestamp_seconds"))
+        coordinator = int((self.home / "coordinator.pid").read_text())
+        with pausing(coordinator):
+            moved = backups.rename(self.folder / "moved")
+            backups.touch()
+        wait_for(lambda: self.read_backup_metric("failing"))
+        failed_at = time.time()
+        self.assertLessEqual(self.read_backup_metric("timestamp_seconds"), failed_at)
+        with pausing(coordinator):
+            backups.unlink()
+            moved.rename(backups)
+        wait_for(lambda: self.read_backup_metric("timestamp_seconds") > failed_at)
+        self.assertEqual(self.read_backup_metric("failing"), 0)
+
     def test_a_lost_state_is_restored_and_never_replaced_by_an_empty_one(self):
-        self.coordinators["arguments"] = ["--backup-every=1s"]
+        self.coordinators["arguments"] = ["--backup-every=1s", "--admin=127.0.0.1:0", "--admin-file=admin"]
         cluster = re.search(r"ID is (\S+)", self.up(self.file).stderr)[1]
         backups = self.folder / ".sheaf/backups" / cluster
+        self.check_failed_backup(backups)
         self.add_state()
         wait_for(lambda: b"yearly" in max(backups.glob("*.backup")).read_bytes())
         self.kill_coordinator()

@@ -18,6 +18,7 @@ use sheaf_alerts::webhook::AlertWebhook;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use tracing::{info, warn};
 
+use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::gc::{GcSummary, RetentionPolicy, collect_garbage};
 use crate::stored_backups::BackupSchedule;
@@ -64,7 +65,13 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
     let back_up = async {
         let Some(schedule) = &options.backups else { return std::future::pending::<Infallible>().await };
         let saved_index = AtomicU64::new(0);
-        let save = || schedule.save(context, &saved_index);
+        let save = || async {
+            let metrics = context.metrics.background();
+            let start = now();
+            let result = schedule.save(context, &saved_index).await;
+            metrics.backup_failing.set(i64::from(result.is_err()));
+            result.inspect(|()| metrics.backup_timestamp.set((start.0 / 1000) as i64))
+        };
         run_periodically(context, schedule.interval, DiagnosticCode::RecordNotSaved, "could not write a backup", save).await
     };
     tokio::select! {

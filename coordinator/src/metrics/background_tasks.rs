@@ -1,12 +1,14 @@
 //! Prometheus metrics for the background tasks.
 
 use sheaf_alerts::gauges::ModelMonitorGauges;
-use sheaf_runtime::metrics::{CounterMetric, DynamicLabelFamily, MetricsRegistry};
+use sheaf_runtime::metrics::{CounterMetric, DynamicLabelFamily, GaugeMetric, MetricsRegistry};
 
-/// The metrics of triggers, alerts and monitored models.
+/// The metrics of triggers, alerts, backups and monitored models.
 pub struct BackgroundTaskMetrics {
     pub(crate) firings: DynamicLabelFamily<CounterMetric, 2>,
     pub(crate) alerts: DynamicLabelFamily<CounterMetric, 1>,
+    pub(crate) backup_failing: GaugeMetric,
+    pub(crate) backup_timestamp: GaugeMetric,
     pub(crate) monitoring: ModelMonitorGauges,
 }
 
@@ -16,7 +18,16 @@ impl BackgroundTaskMetrics {
         Self {
             firings: registry.dynamic_family("trigger_firings", "Number of trigger firings", ["trigger", "outcome"]),
             alerts: registry.dynamic_family("alerts", "Number of alert deliveries attempted to the webhook", ["outcome"]),
+            backup_failing: registry.gauge("backup_failing", "1 if the last scheduled backup has failed"),
+            backup_timestamp: registry.gauge("backup_timestamp_seconds", "Time at which the latest backup was last up to date"),
             monitoring: ModelMonitorGauges::new(registry),
         }
+    }
+
+    /// Clears the gauges of a leader that has stepped down.
+    pub(crate) fn clear(&self) {
+        self.backup_failing.set(0);
+        self.backup_timestamp.set(0);
+        self.monitoring.clear();
     }
 }
