@@ -121,6 +121,12 @@ class AwsChanges(AwsCase):
         self.assertEqual(launch["BlockDeviceMappings"][0]["Ebs"]["KmsKeyId"], f"{KEY}disks")
         self.assertEqual(self.aws.list_instances("team"), self.aws.list_instances("sheaf-cluster"))
         self.assertEqual(self.count_resources()["addresses"], 0)
+
+        # Only a new launch can tell which of two prices applies.
+        [worker] = self.list_workers()
+        self.file["workers"]["price_per_hour"] = 0.2
+        self.up(self.file, "--no-trial")
+        wait_for(lambda: worker.state == "terminated")
         self.finish()
 
     def check_rollback(self, changes, message):

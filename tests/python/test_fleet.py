@@ -34,13 +34,14 @@ class FleetTest(ElasticCase):
 
     def test_only_changed_worker_settings_replace_the_workers(self):
         self.write_python_job()
-        with self.start(WORKERS | {"idle": "10m"}) as cluster:
+        with self.start(WORKERS | {"idle": "10m", "price_per_hour": 0}) as cluster:
             job = cluster.submit("code.yaml", "--allow-python")
             cluster.wait_until(lambda: "workers.arguments" in str(cluster.show(job)["waiting"]), "the advice")
             first = cluster.list_launched()
             cluster.change_workers(max=2, price_per_hour=1)
             cluster.wait_for_workers(1)
             self.assertEqual(cluster.list_launched(), first)
+            cluster.wait_until(lambda: cluster.read_autoscaler()["monthly_spending"] > 0, "the new price")
 
             cluster.change_workers(max=1, arguments=["--allow-python"])
             cluster.finish(job)

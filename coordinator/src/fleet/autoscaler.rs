@@ -90,13 +90,22 @@ impl FleetAutoscaler {
     pub fn list_machines(&self) -> BTreeMap<String, MeteredMachine> {
         let live = self.state.billable_launches();
         live.filter_map(|(id, record)| {
-            Some((id.clone(), MeteredMachine { worker: None, since: record.created?, price_per_hour: self.find_price(record) }))
+            Some((
+                id.clone(),
+                MeteredMachine { worker: None, since: record.created?, price_per_hour: self.find_price(id, record) },
+            ))
         })
         .collect()
     }
 
-    fn find_price(&self, record: &LaunchRecord) -> Option<f64> {
-        record.price_per_hour.or(self.template.options.file.workers.price_per_hour)
+    /// A changed price also applies to the machines that keep running. If there are two prices, it makes them outdated.
+    fn find_price(&self, id: &str, record: &LaunchRecord) -> Option<f64> {
+        let workers = &self.template.options.file.workers;
+        let is_current = record.state != LaunchState::Ended && !self.state.is_outdated(id);
+        match is_current && workers.on_demand_price_per_hour.is_none() {
+            true => workers.price_per_hour,
+            false => record.price_per_hour.or(workers.price_per_hour),
+        }
     }
 
     pub fn record_drains(&mut self, workers: &[String]) {
@@ -287,7 +296,7 @@ impl FleetAutoscaler {
             requested_ms: record.requested.0,
             joined_ms: record.joined.map(|time| time.0),
             ended_ms: record.ended.map(|time| time.0),
-            price_per_hour: self.find_price(record),
+            price_per_hour: self.find_price(id, record),
             provider_status: record.provider_status.clone(),
             log_tail: record.log_tail.clone(),
             has_failed: record.has_failed,

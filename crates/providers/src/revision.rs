@@ -32,6 +32,10 @@ impl ClusterFile {
         let mut locations = locations.to_vec();
         locations.sort();
         let mut parts = vec![settings, json!(locations), json!(BuildVersions::current())];
+        if let Some(on_demand_price) = self.workers.on_demand_price_per_hour {
+            // Only the launch knows which of the two prices a machine has.
+            parts.push(json!([self.workers.price_per_hour, on_demand_price]));
+        }
         if matches!(self.provider, ProviderKind::Local | ProviderKind::Command) {
             // Their launches inherit the coordinator's environment.
             parts.push(json!(self.coordinators.environment));
