@@ -121,7 +121,11 @@ class ClusterChanges(LocalClusterCase):
 
         self.assertIn("--restore=ID", self.up(self.file, "--restore", codes=(2,)).stderr)
         self.assertIn(flag.split("=")[1], self.up(self.file, "--restore=other", codes=(2,)).stderr)
+        # The coordinator of an interrupted `up` restores the backup and serves, so a repetition must not restore again.
+        self.interrupt_up(self.file, "waiting for", flag)
+        wait_for(lambda: self.sheaf("roles grant grace viewer --namespace *", codes=(0, 5)).returncode == 0)
         self.up(self.file, f"{flag} --no-trial")
+        self.assertIn("grace", self.sheaf("roles list").stdout)
         self.check_state()
         wait_for(lambda: "store cleaned" in (self.home / "coordinator.log").read_text())
         self.assertEqual([path.name for path in self.folder.glob(".sheaf/jobs/*")], [result["job"]])

@@ -41,6 +41,9 @@ pub(super) struct RolloutRecord {
     pub(super) has_default_retention: bool,
     /// It is absent until the coordinators have worked for the first time.
     pub(super) applied: Option<AppliedRevision>,
+    /// The flag that orders the last restore.
+    #[serde(default)]
+    pub(super) restore_flag: Option<String>,
 }
 
 /// The last revision that worked, to which a failed change returns.

@@ -57,14 +57,17 @@ impl ManagedCluster {
             if restore.is_none() {
                 self.check_state(&plan).await?;
             }
+        } else if let Some(source) = restore {
+            plan.managed_arguments.extend(self.find_unfinished_restore(source));
         }
 
         let save = |plan: &ClusterPlan, applied: Option<AppliedRevision>| {
+            let restore_flag = plan.managed_arguments.iter().find(|flag| flag.starts_with(RESTORE_FLAG)).cloned();
             plan.home.write_record(&ClusterRecord {
                 scope: scope.clone(),
                 file: plan.file.clone(),
                 source: Some(identify_source(path)),
-                rollout: Some(RolloutRecord { has_default_retention: self.has_default_retention(), applied }),
+                rollout: Some(RolloutRecord { has_default_retention: self.has_default_retention(), applied, restore_flag }),
             })
         };
         save(&plan, applied.clone())?;
@@ -74,6 +77,9 @@ impl ManagedCluster {
             Some(source) => plan_restore(&rollout, &mut plan, source, previous.as_ref()).await?,
             None => false,
         };
+        if is_restoring {
+            save(&plan, applied.clone())?;
+        }
 
         let revision = plan.revision()?;
         let is_changed = previous.as_ref().map(ClusterPlan::revision).transpose()?.as_ref() != Some(&revision);
@@ -134,6 +140,13 @@ impl ManagedCluster {
         Ok(Some(old.to_applied(/* needs_trial */ false)))
     }
 
+    /// Returns the flag with which an earlier `up` began to create this cluster from `source`. The coordinators may have
+    /// obeyed it and served users since, whose changes a new order would discard.
+    fn find_unfinished_restore(&self, source: &str) -> Option<String> {
+        let flag = self.record.as_ref()?.rollout.as_ref()?.restore_flag.clone()?;
+        (source != self.plan.id && flag.starts_with(&format!("{RESTORE_FLAG}{source}@"))).then_some(flag)
+    }
+
     /// Fails if another cluster from this machine still uses the store under the ID `source`.
     fn check_removed(&self, source: &str) -> Result<(), ProviderError> {
         for home in self.plan.home.list_others()? {
@@ -177,11 +190,16 @@ async fn plan_restore(
 ) -> Result<bool, ProviderError> {
     ensure(is_identifier(source, 40), format!("`{source}` is not a cluster ID; see the directories in {}/backups", plan.store))?;
     let prefix = format!("{RESTORE_FLAG}{source}@");
+    let is_ordered = plan.managed_arguments.iter().any(|flag| flag.starts_with(&prefix));
+    if previous.is_none() && is_ordered {
+        (rollout.progress)(&format!("continuing the restore of {source}"));
+        return Ok(true);
+    }
     if let Some(previous) = previous
         && resume_from_disks(rollout, previous).await?
     {
         ensure(
-            source == plan.id || plan.managed_arguments.iter().any(|flag| flag.starts_with(&prefix)),
+            source == plan.id || is_ordered,
             format!("the cluster is running; remove it with `sheaf cluster down {}` before you restore {source}", plan.home.name),
         )?;
         (rollout.progress)("note: the cluster is running with its state, so nothing is restored");
