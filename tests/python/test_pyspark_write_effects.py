@@ -3,10 +3,14 @@
 Each line of `pyspark_write_answers.jsonl` is a program: statements, and expressions with the answers of Spark 4.3.
 """
 
+import contextlib
+import glob
 import os
 import shutil
 from pathlib import Path
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 from pyspark.errors import AnalysisException, UnsupportedOperationException
 from pyspark_case import SessionCase
 from pyspark_programs import make_namespace, read_answers
@@ -35,7 +39,8 @@ class WriteEffects(SessionCase):
             self.spark.conf.unset(MODE)
             self.spark.catalog.clearCache()
             variables = make_namespace(self.spark) | {"os": os, "values": self.values, "MODE": MODE, "ZONE": ZONE}
-            variables |= {"name": name, "path": os.path.abspath(name)}
+            variables |= {"name": name, "path": os.path.abspath(name), "sql": self.spark.sql}
+            variables |= {"glob": glob, "shutil": shutil, "pa": pa, "pq": pq}
             for step in PROGRAMS[name]:
                 if isinstance(step, str):
                     exec(step, variables)
@@ -47,6 +52,72 @@ class WriteEffects(SessionCase):
 
     def test_other_writes_near_a_cache_in_full_tier(self):
         self.assert_programs("x3", "x4", "x11", "c5", "c6", "c9", "c12")
+
+    def test_a_cached_selection_is_no_cache_of_its_source(self):
+        self.assert_programs("a5")
+
+    def test_other_plans_beside_a_cache_in_full_tier(self):
+        self.assert_programs("a6", "b3", "b4", "b5", "b10")
+
+    def test_a_cached_stored_view_follows_only_its_sources_in_full_tier(self):
+        self.assert_programs("a3", "b1", "b2")
+
+    def test_only_statements_that_change_a_table_renew_its_cache_in_full_tier(self):
+        self.assert_programs("a4", "b6", "b11", "b12")
+
+    def test_a_new_name_overwrites_the_files_at_its_path_in_full_tier(self):
+        self.assert_programs("a9", "b7", "b8")
+        with contextlib.chdir("b7"), self.assertRaisesRegex(AnalysisException, "holds the working directory"):
+            self.spark.range(1).write.saveAsTable("here", mode="overwrite", path=".")
+
+    def test_partitions_are_added_and_analyzed_in_full_tier(self):
+        self.assert_programs("a21")
+        for statement in ("ALTER TABLE a21 RECOVER PARTITIONS", "ANALYZE TABLE a21 COMPUTE STATISTICS FOR ALL COLUMNS"):
+            self.assertEqual(self.spark.sql(statement).collect(), [])
+        for statement in (
+            "ALTER TABLE a21 ADD PARTITION (p = 'z') LOCATION 'z'",
+            "ANALYZE TABLE no COMPUTE STATISTICS",
+        ):
+            self.assertRaises(AnalysisException, self.spark.sql, statement)
+
+    def test_a_write_that_spark_would_apply_to_other_rows_is_rejected(self):
+        writer = self.values("(1, 'x')").write
+        writer.saveAsTable("hidden")
+        self.values("(2, 'y')").createTempView("hidden")
+        self.assertRaisesRegex(AnalysisException, "temporary view", writer.insertInto, "hidden", True)
+        with self.assert_rejected("replaceWhere without Delta"):
+            writer.saveAsTable("default.hidden", mode="overwrite", replaceWhere="p = 'x'")
+
+    def test_a_table_of_text_files_is_reported_in_full_tier(self):
+        Path("text.csv").write_text("a\n1\n")
+        with self.assertWarnsRegex(UserWarning, "Sheaf's rules for text"):
+            self.spark.sql("CREATE TABLE text USING csv OPTIONS (header true) LOCATION 'text.csv'")
+
+    def test_an_append_to_delta_rounds_no_value_in_full_tier(self):
+        self.spark.sql("SELECT 1 a, array(1) v, 1.50 m").write.saveAsTable("exact", "delta")
+        for items in ("3.7D a", "array(2.5D) v", "1.555 m"):
+            with self.assertRaisesRegex(AnalysisException, "DELTA_FAILED_TO_MERGE_FIELDS"):
+                self.spark.sql(f"SELECT {items}").write.saveAsTable("exact", "delta", "append")
+        self.spark.sql("SELECT 2Y a, 2.5 m").write.saveAsTable("exact", "delta", "append")
+        self.assertEqual(self.spark.table("exact").count(), 2)
+
+    def test_a_merge_reads_the_cache_of_its_source_in_full_tier(self):
+        self.values("(1, 'old')").write.saveAsTable("merged", "delta")
+        self.values("(1, 'new')").write.saveAsTable("staged", path="staged")
+        self.spark.sql("CACHE TABLE staged")
+        shutil.rmtree("staged")
+        clauses = "WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED BY SOURCE THEN DELETE"
+        self.spark.sql(f"MERGE INTO merged t USING staged s ON t.a = s.a {clauses}")
+        self.assertEqual(self.spark.table("merged").collect(), [(1, "new")])
+
+    def test_a_checkpoint_does_not_freeze_its_source_in_full_tier(self):
+        self.spark.range(1).write.save("followed", "delta")
+        shutil.copytree("followed", "followed_copy")
+        self.spark.range(1).write.save("followed_copy", "delta", "append")
+        source = self.spark.read.load("followed", "delta")
+        kept = source.localCheckpoint()
+        shutil.copytree("followed_copy", "followed", dirs_exist_ok=True)
+        self.assertEqual((source.count(), kept.count()), (2, 1))
 
     def test_a_write_renews_only_a_glob_that_had_matched_its_target(self):
         writer = self.spark.range(2).write

@@ -11,7 +11,7 @@ import re
 import threading
 import warnings
 import weakref
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 
 from pyspark.sql.connect import proto
@@ -20,8 +20,8 @@ from ._actions import InterruptibleLock
 from ._frame import Frame
 from ._steps import MAX_SCANS, Step, list_lineage
 
-ALL_TABLES = "table://"
-"""The location that contains every table of the catalog."""
+TABLE_SCHEME = "table://"
+"""The start of the location that stands for a name of the catalog."""
 
 _GENERATED_NAME = re.compile(r"\b(?:__c|\w+_)\d{6,}\b")
 
@@ -67,11 +67,16 @@ class Cache:
             if not table or reads_table(frame, table):
                 self.remove(frame)
 
+    def reads_table(self, table: str) -> bool:
+        """Returns whether any cached frame reads a table."""
+        return any(reads_table(frame, table) for frame in list(self._entries))
+
     def list_matches(self, step: Step) -> list[tuple[Frame, dict[str, str]]]:
         """Returns the cached frames with a step's plan, each with the step's column IDs by its own."""
         matches = []
         for frame in list(self._entries):
-            if (ids := match_steps(frame.step, step)) is not None:
+            ids = match_steps(frame.step, step)
+            if ids is not None and (frame.step is step or frame.selection(ids) in step.selections):
                 matches.append((frame, ids))
         return matches
 
@@ -122,7 +127,7 @@ class Cache:
         warnings.warn(f"{message}; build it again to see the new ones", stacklevel=1)
 
     def _list_equal(self, frame: Frame) -> list[Frame]:
-        return [other for other, ids in self.list_matches(frame.step) if _has_same_columns(other, frame, ids)]
+        return [other for other, ids in self.list_matches(frame.step) if other.selection(ids) == frame.selection()]
 
 
 def _discard_rows(step: Step) -> None:
@@ -133,7 +138,7 @@ def _discard_rows(step: Step) -> None:
 
 def list_paths(step: Step) -> list[str]:
     """Returns the locations that a step scans."""
-    paths = [ALL_TABLES] if step.reads_catalog else []
+    paths = list(step.catalog_paths)
     for table in step.tables.values():
         if "path" in table:
             patterns = table.get("spark", {}).get("patterns", ())
@@ -153,8 +158,7 @@ def _list_files(root: Step) -> list[object]:
 def match_locations(locations: Iterable[str]) -> Callable[[str], bool]:
     """Returns a test of whether a path is at or below any location. As in Spark, a path above one is not affected."""
     directories = tuple(map(_as_directory, locations))
-    has_table = any(directory.startswith(ALL_TABLES) for directory in directories)
-    return lambda path: has_table if path == ALL_TABLES else _as_directory(path).startswith(directories)
+    return lambda path: _as_directory(path).startswith(directories)
 
 
 def _as_directory(path: str) -> str:
@@ -175,13 +179,7 @@ def match_steps(left: Step, right: Step) -> dict[str, str] | None:
 def is_same_frame(left: Frame, right: Frame) -> bool:
     """Returns whether two frames have equal plans, columns and order."""
     ids = match_steps(left.step, right.step)
-    return ids is not None and _has_same_columns(left, right, ids)
-
-
-def _has_same_columns(left: Frame, right: Frame, ids: Mapping[str, str]) -> bool:
-    columns = [(column.name, ids[column.sql]) for column in left.columns]
-    order = tuple(replace(key, sql=ids[key.sql]) for key in left.order)
-    return columns == [(column.name, column.sql) for column in right.columns] and order == right.order
+    return ids is not None and left.selection(ids) == right.selection()
 
 
 def _normalize(root: Step) -> tuple[str, list[str]]:
@@ -195,4 +193,5 @@ def _normalize(root: Step) -> tuple[str, list[str]]:
         # Spark compares the paths of two scans, and not their files.
         tables = [{**table, "spark": table.get("spark", {}) | {"files": None}} for table in step.tables.values()]
         parts.append((inputs, step.items, step.sources, step.names, tables, step.is_aggregate, step.settings))
-    return _GENERATED_NAME.sub(lambda found: numbers.get(found[0], found[0]), repr(parts)), names
+    parts_and_types = (parts, [step.source_types for step in steps])
+    return _GENERATED_NAME.sub(lambda found: numbers.get(found[0], found[0]), repr(parts_and_types)), names

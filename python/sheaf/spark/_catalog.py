@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import fnmatch
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,7 @@ from pyspark.sql import types as t
 from pyspark.sql.connect import proto
 
 from .._program import call_json
-from ._cache import list_paths
+from ._cache import TABLE_SCHEME, list_paths
 from ._context import Context
 from ._errors import AnalysisError, UnsupportedError
 from ._frame import Frame
@@ -21,7 +21,7 @@ from ._options import Options, locate
 from ._reading import read, read_named
 from ._settings import get_settings
 from ._steps import list_lineage
-from ._syntax import split_at_words
+from ._syntax import parse_statement, split_at_words
 from ._text import quote, split_name
 from ._types import parse_schema
 from ._views import FILE_FORMATS
@@ -83,20 +83,43 @@ def reject_local_times(context: Context, keys: Sequence[str], sql: str) -> None:
     if get_settings().zone == "UTC" or not sql:
         return
     tables = context.engine.list_tables()
-    reached = [key for key in keys if key in tables]
-    texts = [sql.lower()]
-    for key in reached:
-        if tables[key]["type"] == "VIEW":
-            # The last row has the view's query.
-            texts.append(context.engine.execute(f"DESCRIBE EXTENDED {quote_name(key)}")[1][-1].as_py().lower())
-            reached += [new for new in tables if new not in reached and _mentions(texts[-1], tables[new]["name"])]
-
+    reached, queries = _follow_views(context, keys, tables)
+    texts = [text.lower() for text in (sql, *queries)]
     for key in reached:
         for field in parse_schema(tables[key]["narrow_columns"]) if tables[key]["narrow_columns"] else ():
             is_used = any("*" in text or _mentions(text, field.name.lower()) for text in texts)
             if is_used and t._has_type(field.dataType, t.TimestampNTZType):
                 feature = f"the timestamp_ntz column `{field.name}` of `{key}` in this statement or view outside UTC"
                 raise UnsupportedError(feature, "query the table or a temporary view, or store a timestamp")
+
+
+def list_sources(context: Context, names: Sequence[str]) -> list[str]:
+    """Returns the locations that the engine may read for the names in a query, also through stored views."""
+    keys = [qualify_name(context, name.removeprefix(f"{ENGINE_CATALOG}.")) for name in names]
+    reached, queries = _follow_views(context, keys, context.engine.list_tables())
+    qualified = (name.partition(".") for name in (*names, *(name for sql in queries for name in _list_names(sql))))
+    paths = [locate(path) for form, _, path in qualified if path and form.lower() in FILE_FORMATS]
+    return [TABLE_SCHEME + key for key in reached] + paths
+
+
+def _follow_views(context: Context, keys: Sequence[str], tables: Mapping[str, Any]) -> tuple[list[str], list[str]]:
+    """Returns the names of the catalog that others may lead to, and the queries of the views among them."""
+    reached = [key for key in keys if key in tables]
+    queries = []
+    for key in reached:
+        if tables[key]["type"] != "VIEW":
+            continue
+        # The last row has the view's query, but neither its dialect nor its current database.
+        queries.append(context.engine.execute(f"DESCRIBE EXTENDED {quote_name(key)}")[1][-1].as_py())
+        names = {name.lower().rpartition(".")[2] for name in _list_names(queries[-1])}
+        for new, table in tables.items():
+            if new not in reached and (table["name"] in names or f'{table["name"]}"' in queries[-1].lower()):
+                reached.append(new)
+    return reached, queries
+
+
+def _list_names(sql: str) -> list[str]:
+    return [node.names[0] for node in parse_statement(sql)[1].find("table_name")]
 
 
 def _mentions(sql: str, name: str) -> bool:

@@ -26,7 +26,7 @@ from .._program import InvalidJob, SheafError, call, call_json
 from .._yaml import literal as escape_parameters
 from ._actions import InterruptibleLock, label_command
 from ._added_files import ship_files
-from ._cache import ALL_TABLES, Cache, match_locations
+from ._cache import TABLE_SCHEME, Cache, match_locations
 from ._config import AUTO_MERGE, DEFAULTS, OVERWRITE_MODE
 from ._errors import UnsupportedError
 from ._frame import Column, Frame, SortKey
@@ -217,8 +217,13 @@ class Engine:
             self.cache.persisted.update([frame.step, stored])
         return replace(frame, step=stored, dropped=(), join_keys=())
 
+    def checkpoint(self, frame: Frame) -> Frame:
+        """Returns a copy of a frame's current rows. The frame itself still reads its source."""
+        return self.store(replace(frame, step=Step((frame.step,), inherited=frame.step.ids)))
+
     def _write_rows(self, frame: Frame, ids: Sequence[str]) -> Step:
-        types = dict(zip(ids, self.types(frame, [Column("", id_) for id_ in ids]), strict=True))
+        # The source of a renewed cache may have other types by now.
+        types = self._convert_types(frame, ids, self.describe(_select(ids, frame), frame.step))
         items = ", ".join(f"{_encode(id_, kind)} AS {id_[2:]}" for id_, kind in types.items())
         statement = f"SELECT {items} FROM {frame.step.name}"
         table = self.stored_files.create()
@@ -247,7 +252,7 @@ class Engine:
         for other in engines:
             if other.cache is not self.cache and other.cache.persisted and other.cluster is self.cluster:
                 shares_names = other._find_warehouse() == self._find_warehouse()
-                other.cache.invalidate([path for path in changed if shares_names or not path.startswith(ALL_TABLES)])
+                other.cache.invalidate([path for path in changed if shares_names or not path.startswith(TABLE_SCHEME)])
 
     def write(self, statement: str, frame: Frame, output: dict[str, Any]) -> Run | None:
         """Runs a job with a `write` section. Returns `None` if it has neither rows nor a mode, and writes nothing."""
@@ -455,10 +460,10 @@ class Engine:
             raise
 
 
-def scan(table: Mapping[str, Any], items: Mapping[str, str]) -> Step:
+def scan(table: Mapping[str, Any], items: Mapping[str, str], types: Sequence[object] = ()) -> Step:
     """Returns a step that computes columns from a table, which has the options of a job file."""
     name = new_name("table")
-    return Step((), items, (name,), tables={name: table})
+    return Step((), items, (name,), tables={name: table}, source_types=tuple(types))
 
 
 def select_rows(frame: Frame) -> str:

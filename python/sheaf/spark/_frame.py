@@ -84,6 +84,17 @@ class Frame:
     """The number of a row's partition, if the program has asked for certain rows to be together."""
     draws: frozenset[tuple[int, int]] = frozenset()
     """The seed and the value of `filters` of each random column below."""
+    hints: int = 0
+    """The number of hints and repartitionings below. They tell the plans of caches apart."""
+
+    def __post_init__(self) -> None:
+        self.step.selections.add(self.selection())
+
+    def selection(self, ids: Mapping[str, str] | None = None) -> object:
+        """Returns what distinguishes the frames of one step. `ids` are the column IDs of an equal step."""
+        ids = ids or {}
+        columns = tuple((column.name, ids.get(column.sql, column.sql)) for column in self.columns)
+        return columns, tuple((ids.get(key.sql, key.sql), key.direction) for key in self.order), self.hints
 
     @property
     def order(self) -> tuple[SortKey, ...]:

@@ -16,7 +16,7 @@ from dataclasses import replace
 import pyarrow as pa
 from pyspark.sql.connect.proto import Expression
 
-from ._catalog import ENGINE_CATALOG, find_table, is_file_name, list_folders, qualify_name, quote_name
+from ._catalog import ENGINE_CATALOG, find_table, is_file_name, list_folders, list_sources, qualify_name, quote_name
 from ._context import Context
 from ._errors import AnalysisError, UnsupportedError
 from ._frame import Column, Frame, SortKey
@@ -260,7 +260,9 @@ def _scan_query(context: Context, query: Node, tables: Mapping[str, Frame]) -> F
             # Arrow does not tell the units of an interval.
             kind = None if pa.types.is_duration(field.type) else from_arrow_type(field.type)
             columns.append(Column(name, id_, kind, metadata.get(label["origin"], {})))
-    reads_catalog = any(_join_name(node.child("table_name")) not in tables for node in _find_tables(query))
-    step = Step(steps, aliases, (f"({sql}) AS __query({', '.join(aliases.values())})",), reads_catalog=reads_catalog)
-    step.labels = labels
+    step = Step(steps, aliases, (f"({sql}) AS __query({', '.join(aliases.values())})",), labels=labels)
+    names = (node.child("table_name") for node in _find_tables(query))
+    if unbound := [".".join(name.names) for name in names if _join_name(name) not in tables]:
+        step.catalog_paths = tuple(list_sources(context, unbound))
+        step.source_types = tuple(column.type for column in columns)
     return Frame(step, tuple(columns), (), tuple(sort), filters=sum(table.filters for table in tables.values()))

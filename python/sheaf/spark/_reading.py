@@ -294,8 +294,9 @@ def _scan_columns(table: Mapping[str, Any], columns: tuple[Column, ...], directo
         table = {**table, "file_path": FILE_PATH}
     if table["format"] == "files":
         return Frame(scan(table, items), columns, (SortKey(columns[0].sql),))
+    types = [column.type for column in columns]
     key = SortKey(new_id(), is_position=True)
-    return Frame(scan({**table, "row_position": _POSITION}, items | {key.sql: _POSITION}), columns, (key,))
+    return Frame(scan({**table, "row_position": _POSITION}, items | {key.sql: _POSITION}, types), columns, (key,))
 
 
 def _concatenate(frames: list[Frame]) -> Frame:

@@ -116,7 +116,7 @@ class Session(Context):
                 frame = self.plan(command.sql_command.input)
                 response.sql_command_result.relation.cached_remote_relation.relation_id = self._keep(frame)
             case "checkpoint_command":
-                frame = self.engine.store(self.plan(command.checkpoint_command.relation))
+                frame = self.engine.checkpoint(self.plan(command.checkpoint_command.relation))
                 response.checkpoint_command_result.relation.relation_id = self._keep(frame)
             case "create_dataframe_view":
                 view = command.create_dataframe_view
@@ -233,6 +233,10 @@ class Session(Context):
         return Udf(self.engine, node.func).map_groups(scope.frame, groups)
 
 
+def _count_hint(frame: Frame) -> Frame:
+    return replace(frame, hints=frame.hints + 1)
+
+
 _RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
     "aggregate": _aggregates.aggregate,
     "approx_quantile": _statistics.approx_quantile,
@@ -251,7 +255,7 @@ _RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
     "filter": lambda session, node: _rows.where(session, session.plan(node.input), node.condition),
     "freq_items": _statistics.freq_items,
     "group_map": Session._map_groups,
-    "hint": lambda session, node: session.plan(node.input),
+    "hint": lambda session, node: _count_hint(session.plan(node.input)),
     "join": _joins.join,
     "limit": lambda session, node: session.engine.limit(session.plan(node.input), node.limit),
     "local_relation": lambda session, node: session._load_rows([node.data], node.schema),
@@ -261,8 +265,8 @@ _RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
     "project": _projections.project,
     "range": Session._range,
     "read": Session._read,
-    "repartition": _rows.repartition,
-    "repartition_by_expression": _rows.repartition,
+    "repartition": lambda session, node: _count_hint(_rows.repartition(session, node)),
+    "repartition_by_expression": lambda session, node: _count_hint(_rows.repartition(session, node)),
     "replace": _projections.replace_values,
     "sample": _rows.sample,
     "sample_by": _rows.sample_by,

@@ -62,6 +62,8 @@ def _run_command(context: Context, action: Mapping[str, Any], tree: Node, views:
             _catalog.use_database(context, name)
         case "refresh":
             _catalog.refresh(context, name)
+        case "analyze":
+            find_table(context, name)
         case "refresh_path":
             _catalog.refresh_path(context, action["path"])
         case "cache":

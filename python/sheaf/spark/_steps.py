@@ -77,8 +77,10 @@ class Step:
     is_filter: bool = False
     """Whether the step keeps or drops each row of its input, whatever the other rows are."""
     settings: SqlSettings = field(default_factory=get_settings)
-    reads_catalog: bool = False
-    """Whether the SQL names tables that only the engine resolves, such as those of a stored view."""
+    catalog_paths: tuple[str, ...] = ()
+    """The locations that only the engine resolves, such as a stored view and its tables."""
+    source_types: tuple[object, ...] = ()
+    """The types of the columns that the source had. After a change of them, the same SQL is another plan."""
     glob_matches: frozenset[str] = frozenset()
     """The files and directories that the patterns of a scan matched when it was defined."""
     origins: dict[str, str] = field(default_factory=dict)
@@ -100,6 +102,8 @@ class Step:
         self.uncached_scans: int = sum(step.uncached_scans for step in self.inputs) or 1
         self.shape: int = hash((len(self.items), len(self.sources), *(step.shape for step in self.inputs)))
         """A hash that is the same for equal plans."""
+        self.selections: set[object] = set()
+        """The `selection` of each frame of this step. In Spark, each is a plan of its own, with its own cache."""
 
     def is_rowwise(self) -> bool:
         """Returns whether the step certainly computes each row from one row of its input."""

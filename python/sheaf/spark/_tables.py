@@ -3,25 +3,48 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 from pyspark.sql.connect import proto
-from pyspark.sql.types import ArrayType, DataType, MapType, NullType, StructType
+from pyspark.sql.types import (
+    ArrayType,
+    DataType,
+    DateType,
+    DecimalType,
+    DoubleType,
+    FractionalType,
+    MapType,
+    NullType,
+    NumericType,
+    StructType,
+)
 
-from ._cache import ALL_TABLES, reads_table
-from ._catalog import find_table, list_folders, list_partition_columns, qualify_name, quote_name, reject_local_times
+from ._cache import reads_table
+from ._catalog import (
+    find_table,
+    list_folders,
+    list_partition_columns,
+    normalize,
+    qualify_name,
+    quote_name,
+    reject_local_times,
+)
 from ._config import AUTO_MERGE, OVERWRITE_MODE, RETENTION_CHECK
 from ._context import Context
+from ._directories import check_removable
 from ._errors import AnalysisError, IllegalArgumentError, UnsupportedError
 from ._frame import Column, Frame
 from ._functions import SEEDED_FUNCTIONS
+from ._listing import exists
 from ._options import Options, locate
 from ._queries import run_query
 from ._settings import get_settings
 from ._syntax import Node, enclose
 from ._text import quote, split_name, string
+from ._types import type_sql
 from ._writing import has_path, label_commit, report_local_times
 
 _TIME_TYPES = ("date", "timestamp", "timestamp_ntz")
@@ -46,6 +69,8 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
     named_path = find_delta_path(node.table.table_name)
     if named_path and not is_insertion(node):
         raise AnalysisError(f'Cannot write another format to the Delta table {named_path}. Add format("delta").')
+    if is_insertion(node) and normalize(node.table.table_name) in context.views:
+        raise _report_view(node.table.table_name)
     name = f"delta.{quote(context.engine.allow(named_path))}" if named_path else quote_name(key)
     options = Options(node.options)
     options.ignore("compression", "maxRecordsPerFile", "overwriteSchema", "optimizeWrite")
@@ -56,18 +81,24 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
     if own_mode not in ("", "static", "dynamic"):
         raise IllegalArgumentError(f"partitionOverwriteMode must be static or dynamic, not {own_mode}")
     is_dynamic = (own_mode or context.conf[OVERWRITE_MODE].lower()) != "static"
-    is_delta = (node.source or context.conf["spark.sql.sources.default"]).lower() == "delta"
+    form = (node.source or context.conf["spark.sql.sources.default"]).lower()
+    is_delta = form == "delta"
     delta = _describe_delta(context, options)
     options.reject_unused(node.source or "table")
     if len({column.name.lower() for column in frame.columns}) < len(frame.columns):
         raise AnalysisError("Cannot write two columns of the same name. Rename or drop one.", "COLUMN_ALREADY_EXISTS")
 
     table = context.engine.list_tables().get(key)
+    if condition and not (is_delta or named_path or (table and table["format"] == "delta")):
+        raise UnsupportedError("replaceWhere without Delta, where Spark replaces all rows", 'add format("delta")')
     by_position = is_insertion(node)
     is_partial = mode == "overwrite" and not by_position and bool(condition or is_dynamic)
     may_exist = mode in ("append", "overwrite") and not by_position
-    if may_exist and is_delta and path and not table and has_path(context.engine, f"{path}/_delta_log"):
-        context.engine.execute(f"CREATE TABLE {name} USING delta LOCATION {string(path)}")
+    if may_exist and path and not table and _is_adopted(context, path, form, mode):
+        if not is_delta and "://" not in path:
+            check_removable(Path(path))
+        keys = node.partitioning_columns if is_partial and not is_delta else ()
+        context.engine.execute(f"CREATE TABLE {name} {_declare(context, frame, form, keys)} LOCATION {string(path)}")
         table = context.engine.list_tables().get(key)
     if by_position and mode == "overwrite" and table and table["format"] != "delta":
         is_dynamic = (table["overwrite_mode"] or context.conf[OVERWRITE_MODE].lower()) != "static"
@@ -88,6 +119,8 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
         if table:
             _check_definition(context, key, table, node, path)
             reject_local_times(context, [key], condition)
+            if table["format"] == "delta" and not by_position:
+                _check_precision(context, frame, key)
             frame = _convert_times(context, frame, key, by_position=by_position)
             if is_partial and keeps_schema and table["format"] == "parquet":
                 # Spark defines the table again, with the options of this writer.
@@ -117,6 +150,53 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
     if mode == "overwrite" and not by_position and table and table["format"] != "delta" and reads_table(frame, key):
         message = f"a frame has overwritten its source `{key}`, which Spark rejects, and now reads the new rows"
         warnings.warn(f"{message}; call localCheckpoint() first to keep the old ones", stacklevel=1)
+
+
+def _is_adopted(context: Context, path: str, form: str, mode: str) -> bool:
+    """Returns whether a new table starts with the files at its path. Spark's append would delete Parquet files."""
+    if form == "delta":
+        return has_path(context.engine, f"{path}/_delta_log")
+    if form != "parquet" or mode != "overwrite":
+        return False
+    return has_path(context.engine, path) and exists(context.engine.find_catalog_engine(), path)
+
+
+def _declare(context: Context, frame: Frame, form: str, keys: Sequence[str]) -> str:
+    """Returns the clauses that register files. The names of directories do not tell the types of partition `keys`."""
+    if not keys:
+        return f"USING {form}"
+    columns = ", ".join(f"{quote(field.name)} {type_sql(field.dataType)}" for field in context.engine.schema(frame))
+    return f"({columns}) USING {form} PARTITIONED BY ({', '.join(map(quote, keys))})"
+
+
+def _check_precision(context: Context, rows: Frame, key: str) -> None:
+    """Rejects the columns that would be rounded. Delta Lake casts those of an INSERT, but none of `saveAsTable`."""
+    stored = {
+        field.name.lower(): field.dataType for field in context.engine.schema(find_table(context, quote_name(key)))
+    }
+    for field in context.engine.schema(rows):
+        if _is_rounded(field.dataType, target := stored.get(field.name.lower(), field.dataType)):
+            types = f"{target.simpleString()} in `{key}`, but {field.dataType.simpleString()} in the rows"
+            raise AnalysisError(f"The column `{field.name}` is {types}. Cast it.", "DELTA_FAILED_TO_MERGE_FIELDS")
+
+
+def _is_rounded(given: DataType, stored: DataType) -> bool:
+    match given, stored:
+        case ArrayType(elementType=old), ArrayType(elementType=new):
+            return _is_rounded(old, new)
+        case MapType(keyType=old_key, valueType=old), MapType(keyType=new_key, valueType=new):
+            return _is_rounded(old_key, new_key) or _is_rounded(old, new)
+        case StructType(fields=olds), StructType(fields=news):
+            return any(_is_rounded(a.dataType, b.dataType) for a in olds for b in news if a.name == b.name)
+        case DecimalType(scale=scale), DecimalType(scale=new_scale):
+            return bool(new_scale < scale)
+        case FractionalType(), NumericType():
+            return stored not in (given, DoubleType())
+    return stored == DateType() and given.simpleString().startswith("timestamp")
+
+
+def _report_view(name: str) -> AnalysisError:
+    return AnalysisError(f"Cannot change the temporary view `{name}`. Name a table, with its database.")
 
 
 def _set_overwrite_mode(context: Context, name: str, mode: str) -> None:
@@ -231,22 +311,49 @@ def run_on_engine(context: Context, action: Mapping[str, Any], tree: Node, views
     elif action["kind"] in ("write", "create_view"):
         keys = [qualify_name(context, ".".join(node.names)) for node in tree.find("table_name")]
         reject_local_times(context, keys, str(tree))
+    ended = _list_ended_names(context, action)
+    changed = [f"table://{key}" for key in ended]
+    if _writes_rows(context, action):
+        changed.append(_locate_target(context, action, tree))
+
     result = context.engine.execute(str(tree), rows, used, **settings)
-    if action["kind"] == "drop":
+    for key in ended:
         context.engine.cache.clear(key)
     if action["kind"] != "describe":
-        context.engine.report_change(*_list_targets(context, action, tree))
+        context.engine.report_change(*changed)
+    if action["kind"] == "create_table" and tree.has("location"):
+        _report_text_table(context, qualify_name(context, action["name"]))
     return result
 
 
-def _list_targets(context: Context, action: Mapping[str, Any], tree: Node) -> list[str]:
-    """Returns the locations that a statement may have changed."""
+def _report_text_table(context: Context, key: str) -> None:
+    table = context.engine.list_tables().get(key)
+    if table and table["format"] in ("csv", "json"):
+        message = f"`{key}` is read by Sheaf's rules for text, with inferred types unless it declares them"
+        warnings.warn(f"{message}; for Spark's rules, use spark.read or CREATE TEMP VIEW … USING", stacklevel=1)
+
+
+def _list_ended_names(context: Context, action: Mapping[str, Any]) -> list[str]:
+    """Returns the tables and views whose caches a statement ends."""
+    if action["kind"] == "drop_database":
+        return [key for key in context.engine.list_tables() if key.startswith(f"{action['name'].lower()}.")]
+    is_ended = action["kind"] == "drop" or (action["kind"] == "create_view" and action["may_replace"])
+    return [qualify_name(context, action["name"])] if is_ended else []
+
+
+def _writes_rows(context: Context, action: Mapping[str, Any]) -> bool:
+    if action["kind"] != "create_table":
+        return bool(action["kind"] == "write")
+    if action["may_replace"]:
+        return True
+    return action["query"] is not None and qualify_name(context, action["name"]) not in context.engine.list_tables()
+
+
+def _locate_target(context: Context, action: Mapping[str, Any], tree: Node) -> str:
     paths = [node.names[0] for node in tree.find("path")]
-    if "name" not in action:
-        return [ALL_TABLES]
     if paths and action["name"].partition(".")[2] == paths[0]:
-        return [locate(paths[0])]
-    return [f"table://{qualify_name(context, action['name'])}"]
+        return locate(paths[0])
+    return f"table://{qualify_name(context, action['name'])}"
 
 
 def _bind_views(
@@ -257,17 +364,25 @@ def _bind_views(
     def find_view(name: str) -> Frame | None:
         return views.get(name) or context.views.get(name)
 
+    def find_cached_source(name: str) -> Frame | None:
+        key = qualify_name(context, name)
+        cache = context.engine.cache
+        if action["kind"] != "write" or key == qualify_name(context, target) or not cache.reads_table(key):
+            return None
+        frame = find_table(context, name)
+        return frame if cache.find_level(frame) else None
+
     if action["kind"] == "create_table":
         return {}
-    target = action.get("name", "").lower()
+    target = action.get("name", "").lower() if action["kind"] in ("write", "drop", "describe") else ""
     if frame := find_view(target):
         if action["kind"] == "write":
-            raise AnalysisError(f"Cannot change the temporary view `{target}`. Name a table, with its database.")
+            raise _report_view(target)
         return {target: frame}
     used = {}
     for node in tree.find("table_name"):
         name = node.names[0].lower()
-        if frame := find_view(name):
+        if frame := find_view(name) or find_cached_source(name):
             if action["kind"] == "create_view":
                 raise AnalysisError(
                     f"A stored view cannot read the temporary view `{name}`.", "INVALID_TEMP_OBJ_REFERENCE"

@@ -48,10 +48,14 @@ enum SessionAction {
     Explain {
         query: String,
     },
-    CreateView,
+    CreateView {
+        name: String,
+        may_replace: bool,
+    },
     CreateTable {
         name: String,
         query: Option<String>,
+        may_replace: bool,
     },
     /// INSERT, TRUNCATE, MERGE, UPDATE, DELETE, OPTIMIZE, ALTER, RESTORE or VACUUM.
     Write {
@@ -62,6 +66,13 @@ enum SessionAction {
         name: String,
         is_view: bool,
         may_be_absent: bool,
+    },
+    DropDatabase {
+        name: String,
+    },
+    /// ANALYZE TABLE. The engine keeps no statistics, so the table only has to exist.
+    Analyze {
+        name: String,
     },
     /// A statement that shows something about a table. The plain one is DESCRIBE TABLE.
     Describe {
@@ -97,7 +108,7 @@ enum SessionAction {
     Reset {
         key: String,
     },
-    /// Any other statement that the cluster runs.
+    /// Any other statement that the cluster runs. It changes no table.
     Other,
     Unsupported,
 }
@@ -207,16 +218,22 @@ fn classify_catalog_statement(sql: &SqlQuery, statement: CatalogStatement) -> Se
             let may_replace = creation.if_exists == ExistingObjectRule::Replace;
             SessionAction::CreateTemporaryView { name: creation.name, query: to_text(query), may_replace }
         }
-        CatalogStatement::CreateView(..) => SessionAction::CreateView,
+        CatalogStatement::CreateView(creation, _) => {
+            SessionAction::CreateView { may_replace: creation.if_exists == ExistingObjectRule::Replace, name: creation.name }
+        }
         CatalogStatement::CreateTable(creation, table) => {
-            SessionAction::CreateTable { name: creation.name, query: table.query.map(to_text) }
+            let may_replace = creation.if_exists == ExistingObjectRule::Replace;
+            SessionAction::CreateTable { name: creation.name, query: table.query.map(to_text), may_replace }
         }
         CatalogStatement::Insert(insertion) => {
             SessionAction::Write { name: insertion.table, query: insertion.query.map(to_text) }
         }
         CatalogStatement::Change => SessionAction::Write { name: changed_table(sql).unwrap_or_default(), query: None },
         CatalogStatement::Maintain(name, _) => SessionAction::Write { name, query: None },
-        CatalogStatement::Drop(removal) if removal.kind != ObjectKind::Database => SessionAction::Drop {
+        CatalogStatement::Drop(removal) if removal.kind == ObjectKind::Database => {
+            SessionAction::DropDatabase { name: removal.name }
+        }
+        CatalogStatement::Drop(removal) => SessionAction::Drop {
             name: removal.name,
             is_view: removal.kind == ObjectKind::View,
             may_be_absent: removal.may_be_absent,
@@ -256,6 +273,18 @@ impl StatementParser<'_> {
         Some(SessionAction::CreateSourceView { name, schema, format, options, may_replace })
     }
 
+    /// Parses `name RECOVER PARTITIONS`, or `name ADD PARTITION (…) …` without a location. A table has all partitions in its
+    /// directory, so both only refresh it.
+    fn parse_partition_discovery(&mut self) -> Option<SessionAction> {
+        let name = self.take_name()?;
+        if self.eat_any(&["add if not exists partition", "add partition"]) {
+            self.take_until(&["location", ";"]);
+        } else if !self.eat("recover partitions") {
+            return None;
+        }
+        Some(SessionAction::Refresh { name })
+    }
+
     /// Reads the text after the `=` of SET. It keeps its quotes and comments, unless it is one name in backticks.
     fn take_setting(&mut self) -> String {
         let first = self.rest.start;
@@ -279,6 +308,13 @@ impl StatementParser<'_> {
             SessionAction::ClearCache
         } else if self.eat_any(&["refresh table", "repair table", "msck repair table"]) {
             SessionAction::Refresh { name: self.take_name()? }
+        } else if self.eat("alter table") {
+            self.parse_partition_discovery()?
+        } else if self.eat("analyze table") {
+            let name = self.take_name()?;
+            self.take_until(&["compute statistics"]);
+            self.eat("compute statistics").then(|| self.take_until(&[";"]))?;
+            SessionAction::Analyze { name }
         } else if self.eat("refresh") {
             SessionAction::RefreshPath { path: self.take_text()? }
         } else if self.eat("set time zone") {
