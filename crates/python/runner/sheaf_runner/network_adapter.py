@@ -65,6 +65,8 @@ class NetworkAdapter(ABC):
         self.has_steps: bool = description["has_steps"]
         """Whether the module has `training_step`, which changes what `forward` receives. A stored model records it."""
         self.has_optimizer = False
+        self.has_step_hooks = False
+        """Whether the user's code runs in an optimizer step."""
         self.options: dict[str, Any] = description["options"]
         """The fields of `StepOptions`."""
         self.conventions: dict[str, Any] = description["conventions"]

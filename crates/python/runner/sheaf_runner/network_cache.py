@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import gc
 import hashlib
+import importlib
 import json
+import sys
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -14,7 +16,7 @@ import numpy as np
 from .network_adapter import NetworkAdapter
 from .network_replica import Replica, read_chunks
 from .network_safetensors import read_file
-from .protocol import Request, UserError
+from .protocol import Request, UserError, load_object
 
 _MAX_NETWORKS = 4
 """The number of networks in training, which is that of a search's concurrent trials, and also of trained ones."""
@@ -82,12 +84,27 @@ def construct(request: Request, metadata: dict[str, str] | None = None) -> Netwo
     pretrained = next(iter(request.bundles), None)
     # An environment needs only the framework that it uses.
     if description["definition"]["framework"] == "torch":
+        if "torch" not in sys.modules:
+            _import_permanently("torch", description["definition"]["module"])
         from .torch_adapter import TorchAdapter
 
         return TorchAdapter(description, pretrained, request.device)
     from .keras_adapter import KerasAdapter
 
     return KerasAdapter(description, pretrained, request.device)
+
+
+def _import_permanently(framework: str, reference: str) -> None:
+    """Imports a framework and the user's code, and spares the garbage collector from visiting their many objects."""
+    gc.disable()
+    try:
+        importlib.import_module(framework)
+        load_object(reference)
+        # A network of another framework must remain collectable.
+        if not replicas:
+            gc.freeze()
+    finally:
+        gc.enable()
 
 
 def _make_room(is_trained: bool) -> None:

@@ -90,7 +90,7 @@ def compute_gradients(request: Request) -> Reply:
     with open_replica(request) as replica:
         total, sums = _sum_gradients(replica, _iterate_blocks(replica, request))
     layout = request.arguments["gradient"]
-    *chunks, last = replica.create_codec(layout["tables"]).encode(sums, layout["chunk_ends"])
+    *chunks, last = replica.find_codec(layout["tables"]).encode(sums, layout["chunk_ends"])
     return Reply(total, [*chunks, b"".join([last, *replica.network.records])])
 
 
@@ -242,7 +242,7 @@ def _plan_gradient(replica: Replica, batch: Batch) -> dict[str, Any]:
         for index, gradient in enumerate(sums)
         if isinstance(gradient, SparseRows) or (gradient is None and embeddings.get(index))
     ]
-    codec = replica.create_codec(tables := sorted({*sparse, *embeddings}))
+    codec = replica.find_codec(tables := sorted({*sparse, *embeddings}))
     layout: dict[str, Any] = codec.plan_chunks(sums) | {"tables": tables, "sparse": sparse}
     first = hash_arrays(codec.encode(sums, layout["chunk_ends"]))
     if first != hash_arrays(codec.encode(compute(), layout["chunk_ends"])):

@@ -37,6 +37,7 @@ class Replica:
         self.network = network
         self.buffers = network.read_buffers()
         self.optimizer = network.create_optimizer() or BuiltInOptimizer(network)
+        self.codecs: dict[tuple[int, ...], GradientCodec] = {}
         self.step = 0
         self.fingerprint: list[str] = []
         self.stage = "train"
@@ -60,9 +61,12 @@ class Replica:
         self.stage = stage if has_hooks else self.stage
         return has_hooks
 
-    def create_codec(self, tables: list[int]) -> GradientCodec:
+    def find_codec(self, tables: list[int]) -> GradientCodec:
         """Returns the codec that sends the gradients of some parameters as rows."""
-        return GradientCodec([tuple(tensor.shape) for tensor in self.network.parameters], len(self.buffers), tables)
+        if (key := tuple(tables)) not in self.codecs:
+            shapes = [tuple(tensor.shape) for tensor in self.network.parameters]
+            self.codecs[key] = GradientCodec(shapes, len(self.buffers), tables)
+        return self.codecs[key]
 
     def load_weights(self, request: Request) -> None:
         """Takes the parameters and buffers of local SGD from the host."""
@@ -102,7 +106,7 @@ class Replica:
 
         runs, gradients = map(take_records, chunks), []
         if settings["kind"] == "step":
-            gradients = self.create_codec(layout["tables"]).decode(runs, settings["weight"] or 1, settings["rows"])
+            gradients = self.find_codec(layout["tables"]).decode(runs, settings["weight"] or 1, settings["rows"])
             if (changes := gradients.pop()) is not None:
                 self.buffers = self.buffers + changes
             for index in set(layout["tables"]) - set(layout["sparse"]) if self.network.has_optimizer else ():
@@ -112,10 +116,11 @@ class Replica:
             self.start_stage("validation")
 
         # The hooks around the step can read and change the buffers.
-        if self.network.hooked_splits:
+        has_hooks = self.network.has_step_hooks if settings["kind"] == "step" else self.network.hooked_splits
+        if has_hooks:
             self.network.write_buffers(self.buffers)
         self.optimizer.step(gradients, settings, records)
-        if self.network.hooked_splits:
+        if has_hooks:
             self.buffers = self.network.read_buffers()
         self.step, self.stage = self.step + 1, "train"
 

@@ -80,6 +80,7 @@ class TorchAdapter(NetworkAdapter):
         if not isinstance(self.module, torch.nn.Module):
             raise UserError(f"`module` must create a torch.nn.Module, not a {type(self.module).__name__}")
         self.has_optimizer = defines(self.module, "configure_optimizers")
+        self.has_step_hooks = self.has_optimizer or defines(self.module, "on_train_batch_end")
         self.evaluation_step = "validation_step" if defines(self.module, "validation_step") else "training_step"
         if self.is_trained:
             return

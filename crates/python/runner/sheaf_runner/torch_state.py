@@ -84,11 +84,11 @@ def _describe_hidden_state(value: Any, depth: int = 3) -> Any:
     return [parts, repr(value), operator.length_hint(value)] if is_iterator else parts
 
 
-def list_registered_hooks(module: Any) -> set[tuple[str, int]]:
-    """Returns the owner and the handle of each hook that is registered on a layer or a parameter."""
+def list_registered_hooks(owners: list[tuple[str, Any]]) -> set[tuple[str, int]]:
+    """Returns the owner and the handle of each hook that is registered on some named layers or parameters."""
     return {
         (name or "the module", handle)
-        for name, owner in [*module.named_modules(), *module.named_parameters()]
+        for name, owner in owners
         for registry in ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
         for handle in getattr(owner, registry, None) or ()
     }

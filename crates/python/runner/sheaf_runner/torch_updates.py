@@ -25,7 +25,8 @@ class TorchUpdates(ReplicaOptimizer):
         self.network = network
         self.loop: ModuleLoop = network.loop
         self.built_in = BuiltInOptimizer(network)
-        self.registered_hooks = list_registered_hooks(network.module)
+        self.hook_owners = [*network.module.named_modules(), *network.module.named_parameters()]
+        self.registered_hooks = list_registered_hooks(self.hook_owners)
 
     def step(self, gradients: list[Any], settings: dict[str, Any], records: Any = b"") -> None:
         loop, kind = self.loop, settings["kind"]
@@ -56,7 +57,7 @@ class TorchUpdates(ReplicaOptimizer):
     def _check_registrations(self) -> None:
         """Rejects the hooks that a recovered replica would lack, and tensors whose gradients are not summed."""
         network, own = self.network, self.loop.optimizer
-        if changed := self.registered_hooks ^ list_registered_hooks(network.module):
+        if changed := self.registered_hooks ^ list_registered_hooks(self.hook_owners):
             raise UserError(
                 f"the hooks of {abbreviate(sorted({name for name, _ in changed}))} changed during training, which "
                 "other workers would not see; register them in `setup`, and switch them with an attribute"
