@@ -8,17 +8,22 @@ import itertools
 import logging
 import time
 import unittest
+from unittest import mock
 
 import numpy as np
 import safetensors.torch
 import torch
 import torch_habits
+import torchmetrics
 from PIL import Image
+from sheaf_runner import network_cache
 from sheaf_runner.protocol import UserError
+from sheaf_runner.torch_scoring import select_scores
 from sheaf_runner.torch_tensors import fetch_together
-from simulated_training import SimulatedTraining
+from simulated_training import HELD_OUT, SimulatedTraining
 from torch import nn
 from torch.nn import functional
+from torch.optim import lr_scheduler
 from torchvision import transforms
 
 ROWS = range(48)
@@ -185,6 +190,29 @@ class Habits(unittest.TestCase):
         )
         self.follow(reference, epochs=2)
 
+    def test_an_assignment_of_zeros_is_not_a_sum(self):
+        def validation_step(self, batch):
+            self.latest = torch.zeros(len(batch[1]))
+            self.short_blocks = self.short_blocks + torch.tensor(len(batch[1]) < 8)
+
+        def on_validation_epoch_end(self):
+            self.log_dict({"rows": len(self.latest), "short_blocks": self.short_blocks})
+
+        members = {"validation_step": validation_step, "on_validation_epoch_end": on_validation_epoch_end}
+        self.follow(define(**members, extend=lambda self: setattr(self, "short_blocks", 0)), epochs=2)
+
+    def test_a_step_can_need_many_rows_and_take_them_from_a_dict(self):
+        def step(self, batch):
+            self.log("val_loss", loss := self.net(batch["rows"]).topk(9, dim=0).values.square().mean())
+            return loss
+
+        torch_habits.collate_rows = lambda rows: {"rows": torch.stack(rows)}
+        reference = define(training_step=step, validation_step=step, forward=lambda self, x: self.net(x).tanh())
+        loader = {"collate_fn": "torch_habits:collate_rows"}
+        with mock.patch.dict(HELD_OUT, validation=[range(64, 80)]):
+            training = SimulatedTraining(reference, task="custom", epochs=1, definition={"loader": loader})
+        self.assert_warns(training, "`forward` for the first tensor")
+
     def test_one_sigmoid_per_class_gives_probabilities(self):
         def compute_loss(self, x, y):
             return functional.binary_cross_entropy(self(x), functional.one_hot(y, 3).float())
@@ -211,7 +239,10 @@ class Habits(unittest.TestCase):
 
     def test_hidden_state_is_rejected(self):
         slotted = dataclasses.make_dataclass("Slotted", ["count"], namespace={"__module__": __name__}, slots=True)
+        config = dataclasses.make_dataclass("DictConfig", ["beta"])
+        config.__module__ = "omegaconf.dictconfig"
         for value, change in [
+            (config(1), lambda value: setattr(value, "beta", 2)),
             (itertools.count(), next),
             (itertools.cycle([1, 2]), next),
             ((0.9**step for step in range(99)), next),
@@ -246,6 +277,109 @@ class Habits(unittest.TestCase):
             return functional.cross_entropy(self(x), y, reduction="none")[mask].sum() / mask.sum().clamp(min=1)
 
         self.assert_warns(self.follow(define(compute_loss=compute_loss), epochs=1)[0], "random mask")
+
+    def test_a_schedule_can_count_the_batches_of_the_loader(self):
+        def configure_optimizers(self):
+            optimizer = torch.optim.SGD(self.parameters())
+            steps = len(self.trainer.datamodule.train_dataloader()) * self.trainer.max_epochs
+            return [optimizer], [{"scheduler": lr_scheduler.OneCycleLR(optimizer, 0.5, steps), "interval": "step"}]
+
+        def on_train_end(self):
+            self.net[0].weight.data /= len(self.trainer.train_dataloader)
+
+        members = {"configure_optimizers": configure_optimizers, "on_train_end": on_train_end}
+        self.follow(define(**members, setup=lambda self, stage: self.trainer.datamodule))
+        for read in [
+            lambda trainer: trainer.datamodule.class_weights,
+            lambda trainer: getattr(trainer.datamodule, "class_weights", None),
+            lambda trainer: next(iter(trainer.datamodule.train_dataloader())),
+            lambda trainer: trainer.train_dataloader.dataset,
+        ]:
+            with self.assertRaisesRegex(UserError, "the job's tables provide the rows"):
+                SimulatedTraining(define(on_fit_start=lambda self, read=read: read(self.trainer)))
+
+    def test_unknown_keys_of_the_optimizer_are_ignored_with_a_warning(self):
+        def configure_optimizers(self):
+            optimizer = torch.optim.SGD(self.parameters(), 0.1)
+            schedule = {"scheduler": lr_scheduler.StepLR(optimizer, 1), "verbose": True}
+            return {"optimizer": optimizer, "lr_scheduler": schedule, "interval": "step"}
+
+        self.assert_warns(self.follow(define(configure_optimizers=configure_optimizers))[0], "interval, verbose")
+
+    def test_forward_can_return_its_loss_before_the_logits(self):
+        def forward(self, x, y=None):
+            return 0 if y is None else functional.cross_entropy(self.net(x), y), self.net(x)
+
+        training, peer = self.follow(define(forward=forward, compute_loss=lambda self, x, y: self(x, y)[0]), epochs=1)
+        torch.testing.assert_close(predict(training), peer.net(torch.tensor(training.features[ROWS])))
+
+    def test_a_loss_that_broadcasts_its_targets_is_named(self):
+        def define_loss(loss):
+            return define(forward=lambda self, x: self.net(x)[:, :1], compute_loss=loss)
+
+        for block in (None, 32):
+            settings = {"task": "regression", "epochs": 1, "options": {"block": block}}
+            reference = define_loss(lambda self, x, y: (y - self(x)).square().mean())
+            self.assert_warns(SimulatedTraining(reference, **settings), "every prediction with every target")
+            reference = define_loss(lambda self, x, y: (self(x) - self(x)[:, 0] - (y[:, None] - y)).square().mean())
+            self.assertNotIn("every target", str(SimulatedTraining(reference, **settings).warnings))
+
+    def test_a_module_that_squeezes_its_outputs_survives_single_rows(self):
+        for loss, whole_rows in [(functional.mse_loss, None), (functional.binary_cross_entropy_with_logits, 8)]:
+            reference = define(
+                forward=lambda self, x: self.net(x)[:, :1].squeeze(),
+                compute_loss=lambda self, x, y, loss=loss: loss(self(x), y.float()),
+            )
+            training, peer = self.follow(reference, task="binary", epochs=1)
+            self.assertEqual(training.layout["whole_block_rows"], whole_rows)
+            x, y = torch.tensor(training.features[:1]), torch.tensor(training.target[:1])
+            training.restart()
+            total, weight = training.call("evaluate", [range(1)]).result
+            torch.testing.assert_close((total, weight), (loss(peer(x), y[0]).item(), 1.0), rtol=1e-5, atol=0)
+            if not whole_rows:
+                training.call("compute_gradients", [range(1)])
+            network = network_cache.replicas[training.key].network
+            torch.testing.assert_close(select_scores(network, peer(x), 1), peer(x).view(1, 1))
+
+    def test_a_single_validation_row_without_a_finite_loss_is_repeated(self):
+        reference = define(validation_step=lambda self, batch: self.log("val_loss", self(batch[0]).var(0).sum()))
+        with mock.patch.dict(HELD_OUT, validation=[range(64, 65), range(65, 80)]):
+            self.assert_warns(SimulatedTraining(reference, epochs=1), "counts twice")
+
+    def test_a_stored_model_is_in_its_last_epoch(self):
+        reference = define(
+            on_validation_epoch_start=lambda self: setattr(self, "scale", [1, 2][self.current_epoch]),
+            forward=lambda self, x: self.net(x) * (1 if self.training else self.scale),
+            validation_step=lambda self, batch: self.log("val_loss", self.compute_loss(*batch)),
+        )
+        training, peer = self.follow(reference, epochs=2)
+        torch.testing.assert_close(predict(training), peer(torch.tensor(training.features[ROWS])))
+
+    def test_a_block_without_a_value_is_left_out_of_a_metric(self):
+        def validation_step(self, x):
+            self.log_dict({"val_loss": self(x).square().mean(), "positive": x[:, 0][x[:, 0] > 0].mean()})
+
+        reference = define(training_step=lambda self, x: self(x).square().mean(), validation_step=validation_step)
+        training = SimulatedTraining(reference, task="custom", epochs=1)
+        first = training.features[:, 0]
+        blocks = [np.flatnonzero(first < 0)[:3], np.flatnonzero(first > 0)[:3]]
+        total, weight = training.call("sum_metrics", blocks, file=training.file).result["positive"]
+        self.assertAlmostEqual(total / weight, first[blocks[1]].mean(), 5)
+
+    def test_a_step_can_reset_a_metric(self):
+        def compute_loss(self, x, y):
+            if self.global_step % 2 == 0:
+                self.total.reset()
+            self.total.update(y.sum())
+            return functional.cross_entropy(self(x), y)
+
+        reference = define(
+            extend=lambda self: setattr(self, "total", torchmetrics.SumMetric()),
+            compute_loss=compute_loss,
+            validation_step=lambda self, batch: self.log("val_loss", 1),
+            on_train_epoch_end=lambda self: self.log("total", self.total.compute()),
+        )
+        self.follow(reference)
 
     def test_mixed_precision(self):
         settings = {"definition": {"uses_bfloat16": True}, "options": {"block": 32}, "epochs": 1}

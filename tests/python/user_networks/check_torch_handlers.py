@@ -157,7 +157,7 @@ class TorchHandlers(unittest.TestCase):
                 ({"training_epoch_end": print}, "on_train_epoch_end"),
                 ({"automatic_optimization": False}, "automatic_optimization"),
                 ({"configure_optimizers": create_two}, "one optimizer"),
-                ({"configure_optimizers": lambda self: self.trainer.datamodule}, "trainer.datamodule"),
+                ({"configure_optimizers": lambda self: self.trainer.datamodule.rate}, "trainer.datamodule.rate"),
                 ({"training_step": lambda self, batch: self(batch[0])}, "must return the mean loss"),
                 ({"compute_loss": broadcast}, "Using a target size"),
             ]

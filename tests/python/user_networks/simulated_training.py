@@ -109,7 +109,11 @@ class SimulatedTraining(HandlerClient):
         options |= dict.fromkeys(["enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
         options |= {"logger": package.loggers.logger.DummyLogger(), "num_sanity_val_steps": 0}
         trainer = package.Trainer(accelerator="cpu", max_epochs=self.epochs, **options)
-        trainer.fit(peer, Loader(BATCHES), Loader(HELD_OUT["validation"]) if defines(peer, "validation_step") else None)
+        data = package.LightningDataModule()
+        data.train_dataloader = lambda: Loader(BATCHES)
+        if defines(peer, "validation_step"):
+            data.val_dataloader = lambda: Loader(HELD_OUT["validation"])
+        trainer.fit(peer, datamodule=data)
         logged = {name: float(value) for name, value in trainer.callback_metrics.items()}
         stored = safetensors.torch.load(self.file)
         distances = [

@@ -116,6 +116,10 @@ class NetworkAdapter(ABC):
         """Returns the way in which the rows of a training batch affect each other, if they do."""
         return "the network uses batch normalization" if self.normalizes_batches else None
 
+    def accepts_single_row(self, batch: Batch) -> bool:
+        """Returns whether the network can train on a block that has only the first row of a batch."""
+        return True
+
     def plan_scoring(self, batch: Batch) -> bool:
         """Finds out how the network predicts, and returns whether it must score one row at a time."""
         return any(values.dtype == object for values in self.decoder.select_inputs(batch).values())

@@ -211,7 +211,8 @@ def _plan_blocks(replica: Replica, request: Request, batch: Batch) -> int | None
     reason = network.find_coupling(_take_block(replica, batch, batch_size if can_grow else max(block_rows, 2)))
     if reason is None:
         network.conventions["is_split"] = True
-        return block_rows if network.options["block"] else None
+        # A block that ends with its shard can have a single row.
+        return block_rows if network.options["block"] or not network.accepts_single_row(batch) else None
     if can_grow:
         network.warnings.append(
             f"each batch runs as one block on one core, because {reason}; set `block: {batch_size}` to confirm this, "

@@ -9,7 +9,7 @@ import json
 import time
 import warnings
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +18,7 @@ import torch
 from torch.nn import functional
 
 from .network_adapter import INVALID_LOSS, ChangedParametersError, NetworkAdapter, abbreviate, concatenate
-from .network_batches import Batch
+from .network_batches import Batch, take_rows
 from .network_safetensors import TYPE_CODES, StoredTensor, read_file
 from .network_vocabulary import find_moved_rows
 from .protocol import UserError
@@ -28,7 +28,7 @@ from .torch_logs import find_loss
 from .torch_loop import BlockRecord, ModuleLoop, is_numeric
 from .torch_optimizer import ModuleOptimizer
 from .torch_scoring import compute_output, name_outputs, plan_scoring, select_scores
-from .torch_splitting import find_coupling, retry_splitting
+from .torch_splitting import accepts_single_row, find_coupling, retry_splitting
 from .torch_state import describe_shared_variables, name_path
 from .torch_tensors import decode_tensors, encode_tensor, fetch, name_type, sum_bits, take_gradients, to_arrays
 from .torch_updates import TorchUpdates
@@ -108,6 +108,11 @@ class TorchAdapter(NetworkAdapter):
         if self.options and (not self.is_trained or has_effect):
             self.loop.optimizer = ModuleOptimizer(module) if self.has_optimizer else None
             self.loop.epoch_logs = self.loop.run_hooks(*START_HOOKS)
+        if self.loop.optimizer and (keys := sorted(self.loop.optimizer.ignored_keys)):
+            self.warnings.append(
+                f"as in Lightning, the keys {abbreviate(keys)} in the result of `configure_optimizers` have no effect; "
+                'write `"lr_scheduler": {"scheduler": ..., "interval": ...}`'
+            )
         named = {
             name: value for name, value in module.named_parameters() if value.requires_grad or id(value) in trainable
         }
@@ -263,6 +268,9 @@ class TorchAdapter(NetworkAdapter):
     def find_coupling(self, batch: Batch) -> str | None:
         return find_coupling(self, batch)
 
+    def accepts_single_row(self, batch: Batch) -> bool:
+        return accepts_single_row(self, batch)
+
     def plan_scoring(self, batch: Batch) -> bool:
         return plan_scoring(self, batch)
 
@@ -361,8 +369,11 @@ class TorchAdapter(NetworkAdapter):
         return packed
 
     def write_state(self, tensors: Iterable[tuple[str, StoredTensor]]) -> None:
-        self.set_position(self.position)
-        if not self.is_legacy:
+        if self.is_legacy:
+            self.set_position(self.position)
+        else:
+            # Validation belongs to the last epoch, which may be the index of the last entry of a schedule.
+            self.set_position(self.position | {"current_epoch": max(self.position["current_epoch"] - 1, 0)})
             self.start_stage("validation")
         for change in self.loop.state.codec.unpack(base64.b64decode(self.attributes or "")):
             self.loop.state.apply(*change)
@@ -428,7 +439,31 @@ class TorchAdapter(NetworkAdapter):
         self._keep(record)
         return loss, weight, gradients
 
+    def _retry_single_row(self, compute: Callable[[Batch], Any], batch: Batch) -> tuple[Any, int]:
+        """Returns a result that starts with a loss, and how often it counts each row.
+
+        A shard's split can have a single row, on which a step may fail, or have no finite loss.
+        """
+        if len(batch["features"]) > 1 or not self.has_steps:
+            return compute(batch), 1
+        with contextlib.suppress(Exception):
+            if np.isfinite((result := compute(batch))[0]):
+                return result, 1
+        return compute(take_rows(batch, [0, 0])), 2
+
     def evaluate(self, batch: Batch, split: str) -> tuple[float, float]:
+        (total, weight, record), copies = self._retry_single_row(lambda rows: self._evaluate(rows, split), batch)
+        if record and copies > 1:
+            record.warnings.append(
+                f"`{split}_step` fails on a single row, so the only {split} row of a shard counts twice in logged "
+                "values; increase `shard_rows`"
+            )
+        if record:
+            self._keep(record)
+        return total / copies, weight / copies
+
+    def _evaluate(self, batch: Batch, split: str) -> tuple[float, float, BlockRecord | None]:
+        record = None
         step, rows, loss = f"{split}_step", len(batch["features"]), None
         if defines(self.module, step):
             buffers, seed = self.read_buffers(), torch.initial_seed()
@@ -457,8 +492,8 @@ class TorchAdapter(NetworkAdapter):
                     f"`validation_step` logs no `val_loss`, so the validation loss is {outcome}; "
                     "to stop early on another value, set `monitor` and `mode` in `early_stopping`"
                 )
-            self._keep(record)
-        return self._sum_training_loss(batch) if loss is None else (loss * rows, rows)
+        total, weight = self._sum_training_loss(batch) if loss is None else (loss * rows, rows)
+        return total, weight, record
 
     def can_evaluate(self) -> bool:
         """Returns whether a step of the module works in evaluation mode."""
@@ -494,6 +529,14 @@ class TorchAdapter(NetworkAdapter):
         return (name_outputs if self.has_steps else to_arrays)(self._score(batch))
 
     def sum_metrics(self, batch: Batch) -> dict[str, tuple[float, float]]:
+        def compute(rows: Batch) -> tuple[float, dict[str, tuple[float, float]]]:
+            sums = self._sum_metrics(rows)
+            return sums["loss"][0], sums
+
+        (_, sums), copies = self._retry_single_row(compute, batch)
+        return {name: (total / copies, weight / copies) for name, (total, weight) in sums.items()}
+
+    def _sum_metrics(self, batch: Batch) -> dict[str, tuple[float, float]]:
         if not self.can_evaluate():
             return {"loss": (0, 0)}
         if self.has_steps:
@@ -504,10 +547,11 @@ class TorchAdapter(NetworkAdapter):
                 loss is None if self.is_legacy else self.evaluation_step == "training_step"
             ):
                 loss = result.item()
+            # A block in which no row counts, as with a masked accuracy, has the mean NaN.
             sums = {
                 name: (logged.total, logged.weight)
                 for name, logged in record.logs.items()
-                if logged.reduction == "mean"
+                if logged.reduction == "mean" and not np.isnan(logged.total)
             }
             return sums | {
                 "loss": self._sum_training_loss(batch) if loss is None else (loss * record.rows, record.rows)
@@ -561,7 +605,7 @@ class TorchAdapter(NetworkAdapter):
             raise UserError("`on_train_batch_start` cannot end an epoch; return `None` from `training_step` instead")
         with warnings.catch_warnings(), self.autocast():
             # Broadcasting predictions of the shape [rows, 1] against the targets would silently learn their mean.
-            warnings.filterwarnings("error", "Using a target size")
+            warnings.filterwarnings("error" if len(batch["features"]) > 1 else "ignore", "Using a target size")
             result = call_hook(self.module, name, loaded, index)
         if split != "train":
             call_hook(self.module, f"on_{split}_batch_end", result, loaded, index, 0)

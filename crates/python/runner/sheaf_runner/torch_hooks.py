@@ -10,7 +10,8 @@ import importlib
 import inspect
 import logging
 import re
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NoReturn
 
 import torch
 
@@ -184,21 +185,52 @@ class TrainerView:
     logged_metrics = callback_metrics
 
 
-def _reject_loader(name: str) -> property:
-    def reject(_: Any) -> None:
-        raise UserError(
-            f"there is no `trainer.{name}`, because the job's tables provide the rows; "
-            "use `trainer.num_training_batches`, `trainer.estimated_stepping_batches` or `arguments`"
-        )
+def _reject_data(name: str) -> NoReturn:
+    raise UserError(
+        f"there is no `trainer.{name}`, because the job's tables provide the rows; "
+        "use `trainer.num_training_batches`, `trainer.estimated_stepping_batches` or `arguments`"
+    )
 
-    return property(reject, lambda *_: None)
+
+class _DataStub:
+    """Stands for an object that holds rows. Even `hasattr` fails on it, so that the module takes no other path."""
+
+    def __init__(self, trainer: TrainerView, name: str) -> None:
+        self._trainer, self._name = trainer, name
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        _reject_data(f"{self._name}.{name}")
+
+
+class _LoaderStub(_DataStub):
+    """Has only a length, from which modules compute the steps of their schedules."""
+
+    def __len__(self) -> int:
+        return self._trainer.num_training_batches
+
+    def __iter__(self) -> NoReturn:
+        _reject_data(f"{self._name}.__iter__")
+
+
+class _DataModuleStub(_DataStub):
+    def train_dataloader(self) -> _LoaderStub:
+        return _LoaderStub(self._trainer, "datamodule.train_dataloader()")
+
+
+_DATA_PROPERTIES: dict[str, Callable[[Any], Any]] = {
+    "datamodule": lambda trainer: _DataModuleStub(trainer, "datamodule"),
+    "train_dataloader": lambda trainer: _LoaderStub(trainer, "train_dataloader"),
+    "val_dataloaders": lambda _: _reject_data("val_dataloaders"),
+}
 
 
 def create_trainer(module: Any) -> Any:
     """Returns a real `Trainer` whose loops never run or, for a plain module, only the view."""
     trainer: Any = TrainerView()
     if package := find_lightning(module):
-        loaders = {name: _reject_loader(name) for name in ("datamodule", "train_dataloader", "val_dataloaders")}
+        loaders = {name: property(read, lambda *_: None) for name, read in _DATA_PROPERTIES.items()}
         features = dict.fromkeys(["enable_checkpointing", "enable_progress_bar", "enable_model_summary"], False)
         # The constructor announces devices that do not apply here.
         logging.disable(logging.INFO)

@@ -126,18 +126,21 @@ def separate_metrics(module: Any) -> None:
 
 @contextlib.contextmanager
 def isolate_metrics(metrics: list[Any]) -> Iterator[list[Any]]:
-    """Gives the metrics empty states. Afterwards, the list has the arguments of `merge_metric` for each updated one."""
+    """Gives the metrics empty states. Afterwards, the list pairs them with their updates, or `None` for a reset."""
     earlier = [{key: vars(metric)[key] for key in [*metric._defaults, "_update_count"]} for metric in metrics]
     for metric in metrics:
         empty: dict[str, Any] = {
             key: value.clone() if torch.is_tensor(value) else [] for key, value in metric._defaults.items()
         }
-        vars(metric).update(empty, _update_count=0, _computed=None)
+        # The count remains a float through updates, but `reset` assigns an integer.
+        vars(metric).update(empty, _update_count=0.0, _computed=None)
     updates: list[Any] = []
     try:
         yield updates
     finally:
         for metric, states in zip(metrics, earlier, strict=True):
+            if type(metric._update_count) is int:
+                updates.append([metric, None])
             if metric._update_count:
                 updates.append([metric, {key: vars(metric)[key] for key in metric._defaults}])
             vars(metric).update(states, _computed=None)

@@ -45,7 +45,7 @@ class BlockRecord:
     logs: Logs
     metrics: list[Any] = field(default_factory=list)
     changes: list[Change] = field(default_factory=list)
-    """They can also have the operation `add`."""
+    """They can also have the operations `add`, and `keep` for an assignment that may have added zero."""
     outputs: dict[str, float] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     checksums: str | None = None
@@ -152,31 +152,43 @@ class ModuleLoop:
             if path in starts:
                 self.state.apply(operation, path, copy.deepcopy(value))
         ends = {path: value for _, path, value in repeat().changes}
-        for index, (_, path, value) in enumerate(record.changes):
+        for index, (operation, path, value) in enumerate(record.changes):
             if (
                 path in starts
                 and np.shape(starts[path]) in ((), np.shape(value))
                 and np.shape(ends.get(path, 0)) == np.shape(value)
             ):
                 term, second = value - starts[path], ends.get(path, starts[path]) - value
-                if torch.allclose(torch.as_tensor(term).double(), torch.as_tensor(second).double(), 1e-3, 0):
+                term_tensor = torch.as_tensor(term).double()
+                if operation == "set" and not term_tensor.any():
+                    record.changes[index] = Change("keep", path, value)
+                elif torch.allclose(term_tensor, torch.as_tensor(second).double(), 1e-3, 0):
                     record.changes[index] = Change("add", path, term)
 
     def _merge(self, records: list[BlockRecord], is_training: bool) -> Logs:
         """Applies the records of a batch or a split, and returns their logged values."""
         logs: Logs = {}
         changes = collections.defaultdict(list)
+        # The blocks are parallel, so a reset in any of them precedes the updates of all.
+        for metric in [metric for record in records for metric, states in record.metrics if states is None]:
+            metric.reset()
         for record in records:
             add_logs(logs, record.logs)
             self._warn(*record.warnings)
             for metric, states in record.metrics:
-                merge_metric(metric, states)
+                if states is not None:
+                    merge_metric(metric, states)
             for change in record.changes:
                 changes[change.path].append(change)
 
         # A value is replaced only after any changes within it.
         for path in sorted(changes, key=len, reverse=True):
-            assignments = [change for change in changes[path] if change.operation in ("set", "delete", "fill")]
+            is_sum = any(change.operation == "add" for change in changes[path])
+            assignments = [
+                change._replace(operation="set") if change.operation == "keep" else change
+                for change in changes[path]
+                if change.operation in ("set", "delete", "fill") or (change.operation == "keep" and not is_sum)
+            ]
             for operation, _, value in changes[path]:
                 if operation == "stop":
                     self.trainer.should_stop = True

@@ -24,11 +24,12 @@ class _Schedule(NamedTuple):
     strict: bool = True
 
 
-def _parse_schedule(entry: Any, monitor: str | None) -> _Schedule:
+def _parse_schedule(entry: Any, monitor: str | None, ignored_keys: set[str]) -> _Schedule:
     settings = {"monitor": monitor, **(entry if isinstance(entry, Mapping) else {"scheduler": entry})}
-    if unknown := settings.keys() - _Schedule._fields:
-        raise UserError(f"the scheduler's configuration has the unknown keys {sorted(unknown)}")
-    schedule = _Schedule(**settings)
+    if "scheduler" not in settings:
+        raise UserError(f"the scheduler's configuration needs the key `scheduler`, but has {abbreviate(entry)}")
+    ignored_keys |= settings.keys() - _Schedule._fields
+    schedule = _Schedule(**{key: value for key, value in settings.items() if key in _Schedule._fields})
     if schedule.interval not in ("epoch", "step"):
         raise UserError(f"the scheduler's `interval` must be 'epoch' or 'step', not {schedule.interval!r}")
     if schedule.reduce_on_plateau or isinstance(schedule.scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
@@ -58,11 +59,12 @@ class ModuleOptimizer:
         self.module = module
         configured = to_list(module.configure_optimizers())
         schedules, monitor = [], None
+        self.ignored_keys: set[str] = set()
+        """The keys of the result that Lightning ignores too."""
         if len(configured) == 2 and isinstance(configured[0], (list, tuple)):
             configured, schedules = list(configured[0]), to_list(configured[1])
         elif len(configured) == 1 and isinstance(settings := configured[0], Mapping):
-            if unknown := settings.keys() - {"optimizer", "lr_scheduler", "monitor"}:
-                raise UserError(f"`configure_optimizers` returned the unknown keys {sorted(unknown)}")
+            self.ignored_keys |= settings.keys() - {"optimizer", "lr_scheduler", "monitor"}
             configured, schedules = [settings.get("optimizer")], to_list(settings.get("lr_scheduler"))
             monitor = settings.get("monitor")
         if len(configured) != 1 or not isinstance(configured[0], torch.optim.Optimizer):
@@ -72,7 +74,7 @@ class ModuleOptimizer:
                 "LBFGS computes the loss several times per step, which is not supported; use another optimizer"
             )
         self.optimizer = configured[0]
-        self.schedules = [_parse_schedule(entry, monitor) for entry in schedules]
+        self.schedules = [_parse_schedule(entry, monitor, self.ignored_keys) for entry in schedules]
         minimizing = [entry for entry in self.schedules if getattr(entry.scheduler, "mode", "min") == "min"]
         self.monitor = next((schedule.monitor for schedule in minimizing if schedule.monitor), None)
         module.trainer.optimizers = [self.optimizer]

@@ -54,7 +54,7 @@ def _intercept(output: Any) -> None:
 def select_scores(network: Any, output: Any, rows: int) -> Any:
     """Returns the matrix of logits or predictions in the output of a `TorchAdapter`'s module."""
     scores = (
-        output[0]
+        output[network.conventions.get("output_index", 0)]
         if isinstance(output, tuple)
         else output.get("logits", output)
         if isinstance(output, Mapping)
@@ -62,7 +62,9 @@ def select_scores(network: Any, output: Any, rows: int) -> Any:
     )
     if not torch.is_tensor(scores):
         raise UserError(f"`forward` must return a tensor of logits or predictions, not a {type(scores).__name__}")
-    network.check_output_shape(scores.shape, rows)
+    # `squeeze()` removes the dimension of a single row.
+    if rows > 1 or scores.numel() != network.schema.outputs:
+        network.check_output_shape(scores.shape, rows)
     scores = scores.reshape(rows, network.schema.outputs).float()
     if not network.conventions.get("returns_probabilities"):
         return scores
@@ -81,8 +83,8 @@ def compute_output(network: Any, batch: Batch) -> Any:
         raise UserError(_NO_SCORER)
     if method == "first":
         first = network.load_inputs(batch, False)
-        while isinstance(first, (list, tuple)):
-            first = first[0]
+        while isinstance(first, (list, tuple, Mapping)):
+            first = next(iter(first.values() if isinstance(first, Mapping) else first))
         with network.autocast():
             return module.get_submodule(argument)(first)
     if method == "layer":
@@ -142,25 +144,38 @@ def _list_called_layers(network: Any, batch: Batch) -> list[str]:
     return list(dict.fromkeys(names))[::-1]
 
 
+def _skip_returned_loss(network: Any, batch: Batch) -> None:
+    """Selects the second item of a pair `(loss, logits)`, whose loss may be a constant if there are no targets."""
+    network.conventions.pop("output_index", None)
+    with network.run_block("predict", batch):
+        output = compute_output(network, batch)
+    if isinstance(output, tuple) and len(output) > 1 and not getattr(output[0], "ndim", 0):
+        network.conventions["output_index"] = 1
+
+
 def _try_scorer(network: Any, batch: Batch, scorer: list[str]) -> Any:
     """Selects a scorer, and returns its outputs if they have one entry per row and need no targets."""
     network.conventions["scorer"] = scorer
+    if network.schema.task != "custom":
+        _skip_returned_loss(network, batch)
     predict = network.predict_outputs if network.schema.task == "custom" else network.predict
     results = []
     for rows in (batch, network.decoder.select_inputs(batch)):
         network.seed(0)
         results.append(predict(rows))
     columns = [*results[0].values()] if isinstance(results[0], Mapping) else results[:1]
-    if not network.output_columns and {len(column) for column in columns} != {_TRIAL_ROWS}:
+    lengths = {len(column) if isinstance(column, list) or getattr(column, "ndim", 0) else 0 for column in columns}
+    if not network.output_columns and lengths != {_TRIAL_ROWS}:
         raise UserError("the module must return one output per row; define `predict_step`")
     if not _is_equal(*results):
         raise UserError("the module's outputs depend on the targets; define a `predict_step` that does not read them")
     return results[0]
 
 
-def _choose_scorer(network: Any, batch: Batch) -> None:
+def _choose_scorer(network: Any, batch: Batch, block: Batch) -> None:
     module, is_custom, step = network.module, network.schema.task == "custom", network.evaluation_step
-    layers = _list_called_layers(network, batch) if network.can_evaluate() else []
+    # A step that runs to its end may need a whole block, for example to have several rows of each class.
+    layers = _list_called_layers(network, block) if network.can_evaluate() else []
     of_forward = [["forward", "x"], *[["layer", ""]] * ("" in layers)]
     own = [["predict_step", "x"], ["predict_step", "batch"]] * defines(module, "predict_step")
     # The layers within a `forward` that the step calls are no substitute for it.
@@ -241,15 +256,34 @@ class _CrossEntropyInputs(torch.overrides.TorchFunctionMode):  # type: ignore[mi
         return function(*args, **(kwargs or {}))
 
 
-def plan_scoring(network: Any, batch: Batch) -> bool:
+class _BroadcastTargets(torch.overrides.TorchFunctionMode):  # type: ignore[misc]
+    """Notices arithmetic between a vector of targets and a column of other values, which gives a square matrix."""
+
+    def __init__(self, targets: list[Any]) -> None:
+        super().__init__()
+        self.targets = targets
+        self.is_found = False
+
+    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if getattr(function, "__name__", "") in ("sub", "mul") and all(map(torch.is_tensor, args)):
+            operands = sorted(args, key=torch.Tensor.dim)
+            if [operand.shape for operand in operands] == [(_TRIAL_ROWS,), (_TRIAL_ROWS, 1)]:
+                vector, column = (operand.flatten().tolist() for operand in operands)
+                self.is_found |= vector in self.targets and column not in self.targets
+        return function(*args, **(kwargs or {}))
+
+
+def plan_scoring(network: Any, block: Batch) -> bool:
     """Sets the conventions of a `TorchAdapter`, and returns whether it must score one row at a time."""
-    batch = take_rows(batch, np.resize(np.arange(len(batch["features"])), _TRIAL_ROWS))
+    batch = take_rows(block, np.resize(np.arange(len(block["features"])), _TRIAL_ROWS))
     inputs, loader = network.decoder.select_inputs(batch), network.loader
     if network.has_steps or loader.collate:
         network.conventions["placeholders"] = {name: _describe_target(batch[name]) for name in network.decoder.targets}
     if network.has_steps:
+        targets = [batch[name].tolist() for name in network.decoder.targets if batch[name].dtype != object]
+        broadcast = _BroadcastTargets(targets)
         try:
-            with network.run_block("validation", batch):
+            with network.run_block("validation", batch), broadcast:
                 network.compute_loss(batch, is_training=False)
         except Exception as error:
             # `training_step` may need gradients or a whole batch, so it cannot supply a missing validation loss.
@@ -259,7 +293,12 @@ def plan_scoring(network: Any, batch: Batch) -> bool:
                     f"in evaluation mode, `training_step` fails with {error!r}, so its loss is not evaluated; "
                     "define `validation_step`"
                 )
-        _choose_scorer(network, batch)
+        if broadcast.is_found:
+            network.warnings.append(
+                "`training_step` compares every prediction with every target, because `y` has the shape [rows] and the "
+                "other operand [rows, 1]; use `y[:, None]`, or give `y` that shape in a `collate_fn`"
+            )
+        _choose_scorer(network, batch, block if len(block["features"]) > _TRIAL_ROWS else batch)
     elif defines(network.module, "predict_step") and network.schema.task != "custom":
         network.warnings.append(_USES_FORWARD)
     if network.schema.task in ("binary", "multiclass"):

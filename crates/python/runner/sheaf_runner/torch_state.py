@@ -72,10 +72,12 @@ def _open(value: Any) -> Any:
 
 
 def _describe_hidden_state(value: Any, depth: int = 3) -> Any:
-    """Summarizes state that can be watched but not restored: that of generators, iterators and slots."""
+    """Summarizes state that can be watched but not restored: that of generators, iterators, slots and OmegaConf."""
     kind = type(value)
     if kind in _GENERATORS:
         return _GENERATORS[kind](value)
+    if kind.__module__.startswith("omegaconf."):
+        return repr(value)
     is_iterator = isinstance(value, Iterator) and not isinstance(value, io.IOBase)
     has_slots = getattr(kind, "__slots__", None) and kind.__module__.partition(".")[0] not in sys.stdlib_module_names
     if not depth or not (is_iterator or has_slots):
