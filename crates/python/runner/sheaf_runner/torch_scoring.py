@@ -164,7 +164,7 @@ def _try_scorer(network: Any, batch: Batch, scorer: list[str]) -> Any:
         network.seed(0)
         results.append(predict(rows))
     columns = [*results[0].values()] if isinstance(results[0], Mapping) else results[:1]
-    lengths = {len(column) if isinstance(column, list) or np.ndim(column) else 0 for column in columns}
+    lengths = {len(column) if isinstance(column, (list, tuple)) or np.ndim(column) else 0 for column in columns}
     if not network.output_columns and lengths != {_TRIAL_ROWS}:
         raise UserError("the module must return one output per row; define `predict_step`")
     if not _is_equal(*results):
