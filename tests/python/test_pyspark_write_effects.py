@@ -105,10 +105,15 @@ class WriteEffects(SessionCase):
         self.values("(1, 'old')").write.saveAsTable("merged", "delta")
         self.values("(1, 'new')").write.saveAsTable("staged", path="staged")
         self.spark.sql("CACHE TABLE staged")
-        shutil.rmtree("staged")
+        for file in glob.glob("staged/*.parquet"):
+            os.remove(file)
         clauses = "WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED BY SOURCE THEN DELETE"
         self.spark.sql(f"MERGE INTO merged t USING staged s ON t.a = s.a {clauses}")
-        self.assertEqual(self.spark.table("merged").collect(), [(1, "new")])
+        self.assertEqual(self.spark.table("merged").cache().collect(), [(1, "new")])
+
+        self.values("(1, 'x')").write.saveAsTable("restored", "delta")
+        self.spark.sql(f"MERGE INTO restored t USING merged VERSION AS OF 0 s ON t.a = s.a {clauses}")
+        self.assertEqual(self.spark.table("restored").collect(), [(1, "old")])
 
     def test_a_checkpoint_does_not_freeze_its_source_in_full_tier(self):
         self.spark.range(1).write.save("followed", "delta")

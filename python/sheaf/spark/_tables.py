@@ -42,7 +42,7 @@ from ._listing import exists
 from ._options import Options, locate
 from ._queries import run_query
 from ._settings import get_settings
-from ._syntax import Node, enclose
+from ._syntax import Node, enclose, split_at_words
 from ._text import quote, split_name, string
 from ._types import type_sql
 from ._writing import has_path, label_commit, report_local_times
@@ -369,6 +369,8 @@ def _bind_views(
         cache = context.engine.cache
         if action["kind"] != "write" or key == qualify_name(context, target) or not cache.reads_table(key):
             return None
+        if "of" in map(str.lower, split_at_words(str(tree))[1::2]):
+            return None  # The statement may read the table AS OF another version.
         frame = find_table(context, name)
         return frame if cache.find_level(frame) else None
 
