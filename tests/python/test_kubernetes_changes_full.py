@@ -2,6 +2,7 @@
 
 import copy
 import json
+import re
 import signal
 import socket
 import ssl
@@ -185,16 +186,26 @@ class KubernetesChanges(KubernetesCase):
         self.assertEqual(self.call("GET", "persistentvolumeclaims")["items"], claims)
         self.check_state_and_remove()
 
+    def delete_objects(self, selection):
+        """Waits for the UIDs, because `kubectl` can mistake a successor of the same name for the deleted object."""
+
+        def identify(selection):
+            return set(re.findall(r'"uid": "(.+?)"', self.kubectl(f"get {selection} --output=json")))
+
+        deleted = identify(selection) - identify("statefulsets")
+        self.kubectl(f"delete {selection} --force --grace-period=0 --wait=false")
+        wait_for(lambda: not deleted & identify("pods,pvc"))
+
     def lose_volume(self):
         name = self.list_coordinators()[0]["metadata"]["name"]
-        self.kubectl(f"delete pvc/state-{name} pod/{name} --force --grace-period=0")
+        self.delete_objects(f"pvc/state-{name} pod/{name}")
 
     def test_the_only_coordinator_loses_its_pod_and_then_its_volume(self):
         file = copy.deepcopy(self.build_file(count=1))
         file["coordinators"]["arguments"].append("--backup-every=1s")
         self.up(file)
         self.add_user()
-        self.kubectl("delete pods --selector=!sheaf-launch --force --grace-period=0")
+        self.delete_objects("pods --selector=!sheaf-launch")
         self.up(file)
         self.assertIn("ada", self.sheaf("roles list").stdout)
 
