@@ -70,7 +70,10 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
             let start = now();
             let result = schedule.save(context, &saved_index).await;
             metrics.backup_failing.set(i64::from(result.is_err()));
-            result.inspect(|()| metrics.backup_timestamp.set((start.0 / 1000) as i64))
+            if result.is_ok() {
+                metrics.backup_timestamp.set((start.0 / 1000) as i64);
+            }
+            result
         };
         run_periodically(context, schedule.interval, DiagnosticCode::RecordNotSaved, "could not write a backup", save).await
     };

@@ -49,7 +49,8 @@ pub struct WorkerPool {
     pub(crate) types: Vec<String>,
     pub(crate) spot: bool,
     pub(crate) on_demand_fallback: bool,
-    pub(crate) on_demand_price_per_hour: Option<f64>,
+    /// The price of a worker that is launched on demand for lack of a spot instance.
+    pub on_demand_price_per_hour: Option<f64>,
 }
 
 impl Default for WorkerPool {
