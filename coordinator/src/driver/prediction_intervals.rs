@@ -33,6 +33,10 @@ const PHASE: &str = "fit intervals";
 const MORE_ROWS_HINT: &str = "hold out more rows with `split.validation` or `split.folds`";
 /// The errors of a series are correlated, so a forecast with fewer series needs all of them for calibration.
 const MIN_ADAPTIVE_SERIES: u64 = 100;
+/// The mean of a series is below its typical change if more than half of its values are zero.
+const FLOOR_MARGIN: f64 = 1.0;
+/// The error unit of a ratio is at least the baseline, which an ordinary forecast is close to.
+const RATIO_FLOOR_MARGIN: f64 = 0.75;
 /// The generated features on which the width of a forecast's intervals may depend.
 const FORECAST_SCALE_INPUTS: [&str; 8] =
     ["lead", "age", "noise", "volatility", "smoothing_rate", "zero_fraction", "full_seasons", "known_effect"];
@@ -183,12 +187,14 @@ impl IntervalFitter<'_> {
     /// Returns the intervals that follow from the scores of the calibration rows, unless there are too few.
     fn calibrate(&self, scores: &ConformityScores, scale: Option<TreeModel>) -> Option<FittedIntervals> {
         let quantile = scores.find_quantile(self.level)?;
+        let examples = self.job.forecast.as_ref().map(|forecast| &forecast.examples).filter(|examples| examples.method.is_some());
         let intervals = ConformalIntervals {
             level: self.level,
             scale,
             quantile,
             is_non_negative: !scores.has_negative_target,
             transform: self.job.columns.target_transform,
+            floor_margin: examples.map(|examples| if examples.predicts_ratio { RATIO_FLOOR_MARGIN } else { FLOOR_MARGIN }),
         };
         Some(FittedIntervals { intervals, calibration_rows: scores.rows })
     }

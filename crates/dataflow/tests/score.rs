@@ -188,8 +188,14 @@ fn scorer_of_kind(kind: &str, batch: &RecordBatch) -> ScorerSpec {
             let features = json!([{"keep": {"columns": ["age"]}}]);
             let bare = train(&job(json!({"columns": {"target": "weight"}, "features": features, "train": learner})), batch);
             let Model::Trees(scale) = bare.model.clone() else { panic!("expected trees") };
-            let intervals =
-                ConformalIntervals { level: 0.9, scale: Some(scale), quantile: 0.2, is_non_negative: true, transform: None };
+            let intervals = ConformalIntervals {
+                level: 0.9,
+                scale: Some(scale),
+                quantile: 0.2,
+                is_non_negative: true,
+                transform: None,
+                floor_margin: None,
+            };
             return ScorerSpec { model: bare.model.clone().with_intervals(intervals), ..bare };
         }
         "Decided" => {

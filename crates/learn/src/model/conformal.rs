@@ -18,6 +18,7 @@ use sheaf_numeric::target_transform::TargetTransform;
 use sheaf_trees::model::TreeModel;
 
 use super::Model;
+use super::forecast::SCALING_COLUMNS;
 use super::scale_inputs::ScaleInputs;
 
 /// The names of the prediction columns with the lower and the upper bound.
@@ -38,6 +39,10 @@ pub struct ConformalIntervals {
     /// The transform after which the residuals were measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transform: Option<TargetTransform>,
+    /// If set, the interval of a forecast ends at the floor of its own series instead, and reaches that floor from a
+    /// prediction within this many error units. Most values of an intermittent series are exactly the floor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floor_margin: Option<f64>,
 }
 
 /// A regression model with prediction intervals.
@@ -75,6 +80,20 @@ struct ConformalScorer {
     quantile: f64,
     is_non_negative: bool,
     transform: Option<TargetTransform>,
+    /// The feature with the floor of a forecast, and [`ConformalIntervals::floor_margin`].
+    floor: Option<(usize, f64)>,
+}
+
+impl ConformalScorer {
+    fn apply_floor(&self, shard: &EncodedShard, row: usize, prediction: f64, lower: f64) -> f64 {
+        let Some((column, margin)) = self.floor else {
+            return if self.is_non_negative && prediction >= 0.0 { lower.max(0.0) } else { lower };
+        };
+        match shard.columns[column].number(row) {
+            Some(floor) if lower < floor || prediction - floor < margin * self.point.error_unit(shard, row) => floor,
+            _ => lower,
+        }
+    }
 }
 
 impl ModelScorer for ConformalScorer {
@@ -96,17 +115,15 @@ impl ModelScorer for ConformalScorer {
 
     fn predict_bounds(&self, shard: &EncodedShard, rows: Range<usize>, predictions: &[f64]) -> Option<[Vec<f64>; 2]> {
         let scales = self.inputs.predict_scales(self.scale.as_deref(), shard, rows.clone(), predictions);
-        let scales = scales.into_iter().zip(rows).map(|(scale, row)| scale * self.point.error_unit(shard, row));
-        let compute_bounds = |(prediction, scale): (&f64, f64)| {
-            let radius = self.quantile * scale;
+        let compute_bounds = |((prediction, scale), row): ((&f64, f64), usize)| {
+            let radius = self.quantile * (scale * self.point.error_unit(shard, row));
             let [lower, upper] = [-radius, radius].map(|offset| match self.transform {
                 Some(transform) if radius != 0.0 => transform.invert(transform.apply(*prediction) + offset),
                 _ => prediction + offset,
             });
-            let ends_at_zero = self.is_non_negative && *prediction >= 0.0;
-            (if ends_at_zero { lower.max(0.0) } else { lower }, upper)
+            (self.apply_floor(shard, row, *prediction, lower), upper)
         };
-        let (lower, upper): (Vec<f64>, Vec<f64>) = predictions.iter().zip(scales).map(compute_bounds).unzip();
+        let (lower, upper): (Vec<f64>, Vec<f64>) = predictions.iter().zip(scales).zip(rows).map(compute_bounds).unzip();
         Some([lower, upper])
     }
 }
@@ -128,6 +145,9 @@ impl ModelKind for ConformalModel {
 
     fn create_scorer(&self, simd: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         let inputs = ScaleInputs::new(schema, schema);
+        // An ensemble appends the number of the member to each name.
+        let [.., floor_name] = SCALING_COLUMNS;
+        let floor_column = schema.features.iter().position(|feature| feature.name.starts_with(floor_name));
         Box::new(ConformalScorer {
             point: self.model.kind().create_scorer(simd, schema),
             scale: self.intervals.scale.as_ref().map(|scale| ModelKind::create_scorer(scale, simd, &inputs.schema)),
@@ -135,6 +155,7 @@ impl ModelKind for ConformalModel {
             quantile: self.intervals.quantile,
             is_non_negative: self.intervals.is_non_negative,
             transform: self.intervals.transform,
+            floor: floor_column.zip(self.intervals.floor_margin),
         })
     }
 
