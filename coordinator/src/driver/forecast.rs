@@ -8,6 +8,8 @@ use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job::checks::outcome::CheckOutcome;
 use sheaf_job::{Job, PeriodStart, PredictSection, SplitSpec, TimeSplit};
+use sheaf_registry::models::ModelId;
+use sheaf_requests::job_request::predict_request_for_section;
 use sheaf_table_spec::forecast::ExampleSelection;
 
 use super::forecast_series::{check_series, resolve_calendar, too_short_error};
@@ -94,7 +96,9 @@ async fn resolve(driver: &mut JobDriver, job: &Job, series: &CheckedRows) -> Res
             return Err(JobError::at("split", problem).hint("add history, or train without a search and early stopping").into());
         }
         job.evaluate.prediction_intervals = None;
-        driver.warn(format!("forecast: {problem}, so the model has no prediction intervals; add history"));
+        driver.warn(format!(
+            "forecast: {problem}, so the model has no prediction intervals and no automatic backtest; add history"
+        ));
     }
 
     let cutoffs = if let Some(SplitSpec::Time(split)) = &job.split { list_cutoffs(split) } else { Vec::new() };
@@ -134,5 +138,7 @@ pub(super) async fn resolve_scoring_job(
         return Err(phases::input_changed_error());
     }
     driver.scoring_fingerprint = Some(resolved_plan.dataset.fingerprint());
+    // The section starts with this plan.
+    driver.context.plans.insert(predict_request_for_section(&job, section, ModelId::default())?.job, resolved_plan);
     Ok(job)
 }
