@@ -156,6 +156,9 @@ class Calendars(ForecastCase):
         self.assertEqual(list(future.day), list(rows.day[~is_past]))
         np.testing.assert_allclose(future.prediction, rows.units[~is_past], atol=20)
         self.assertIn("not forecast: 3 in 1 of 3 series, such as `2`", warnings)
+        self.assertNotIn("at most twice", warnings)
+        _, warnings = self.predict(make_series(days[189:194].date))
+        self.assertIn("holidays that the series has seen at most twice: 1 in 1 of 1 series", warnings)
         _, warnings = self.predict(make_series(pd.date_range("2025-06-01", periods=30).date))
         self.assertIn(f"no holiday after {dates[-1].date()}", warnings)
 
@@ -179,7 +182,10 @@ class Calendars(ForecastCase):
         rows = make_series(days, days).assign(price=np.resize([8, 9, 10.0], 60), discount=np.resize([1, np.nan], 60))
         rows.loc[rows.day >= days[-3], "units"] = np.nan
         self.run_job(rows, {"horizon": 3, "known": ["price", "discount"]}, train=BOOSTING)
-        self.assertNotRegex(self.predict(rows)[1], "with a null|time zone")
+        self.assertNotRegex(self.predict(rows)[1], "with a null|time zone|far outside")
+
+        rows.loc[29, "price"] = 5
+        self.assertRegex(self.predict(rows)[1], "far outside the series' past values: 1 in 1 of 2 series, such as `0`")
 
         rows.loc[58:, "price"] = np.nan
         rows["day"] = rows.day.dt.tz_localize(BERLIN)
@@ -187,6 +193,21 @@ class Calendars(ForecastCase):
             _, warnings = self.predict(rows, flags)
             self.assertIn("null in `forecast.known`: 2 in 1 of 2 series, such as `1`", warnings)
             self.assertIn(f"`day` has the time zone {BERLIN}, but the model", warnings)
+
+    def test_times_without_the_stored_zone_are_reported_in_full_tier(self):
+        rows = make_series(pd.date_range("2024-06-01", periods=60, freq="h", tz=BERLIN))
+        self.run_job(rows, {"horizon": 2})
+        for zone, message in [(None, "states no time zone"), ("Asia/Tokyo", "has the time zone Asia/Tokyo")]:
+            _, warnings = self.predict(rows.assign(day=rows.day.dt.tz_localize(None).dt.tz_localize(zone)))
+            self.assertRegex(warnings, f"{message}.*counts days and seasons in {BERLIN}")
+        for zone in (BERLIN, "UTC"):
+            self.assertNotIn("time zone", self.predict(rows.assign(day=rows.day.dt.tz_convert(zone)))[1])
+
+    def test_weekly_totals_between_absent_zeros_are_reported_in_full_tier(self):
+        days = pd.date_range(end="2024-03-31", periods=60).date
+        self.run_job(make_series(days), {"horizon": 2, "absent": "zero"})
+        _, warnings = self.predict(make_series(days, days[::7], days[::15]))
+        self.assertRegex(warnings, "lower frequency.*: 1 of 3 series, such as `1`")
 
     def test_errors_name_the_cause_in_full_tier(self):
         rows = make_series(pd.date_range("2024-01-01", periods=30).date)

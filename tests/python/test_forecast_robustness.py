@@ -88,13 +88,28 @@ class Robustness(ForecastCase):
     def test_wrong_values_are_ignored_in_full_tier(self):
         units = 100 + 5 * noise(8, 120)
         units[0, 30], units[1, -1], units[2, -5], units[3, [20, 45, 81, 100]] = 999_999, 999_999, 1000, 999_999
-        self.run_job(to_rows(units), 3, predict={"to": "cleaned"})
+        result = self.run_job(to_rows(units), 3, predict={"to": "cleaned"})
+        self.assertIn("outliers that the baseline ignores: 2 in 2 of 8 series, such as `0`", str(result["warnings"]))
         np.testing.assert_allclose(self.read("cleaned")[OUTPUTS], 100, atol=25)
 
     def test_rare_orders_keep_their_mean_in_full_tier(self):
         units = 20.0 * (noise(40, 200) > 1.88)
         self.run_job(to_rows(units), 3, predict={"to": "orders"})
         np.testing.assert_allclose(self.read("orders")["prediction"].mean(), 0.6, rtol=0.25)
+
+    def test_intervals_of_rare_orders_contain_zero_in_full_tier(self):
+        """Each customer orders in the first month, and most never again. One series has had a refund."""
+        random = np.random.default_rng(0)
+        units = random.poisson(random.gamma(0.3, 1, (200, 1)) * 0.9 ** np.arange(18)) + 2.0 * (np.arange(18) == 0)
+        units[0] = 5 * noise(18) + 1
+        for train in (DEFAULT, DEFAULT | {"objective": "poisson"}):
+            rows = to_rows((units if train == DEFAULT else abs(units))[:, :15], "MS")
+            self.run_job(rows, 3, train=train, predict={"to": "rare"})
+            lower, _, upper = self.read("rare")[OUTPUTS].to_numpy().T
+            actual = units[:, 15:].ravel()
+            self.assertGreater(((lower <= actual) & (actual <= upper)).mean(), 0.85)
+            self.assertGreaterEqual(lower[3:].min(), 0)
+            self.assertEqual(lower[0] < 0, train == DEFAULT)
 
     def test_prices_count_relative_to_their_own_level(self):
         """The noise alone gives the error 5, and ignoring the price about 50."""
@@ -111,6 +126,16 @@ class Robustness(ForecastCase):
         self.assertIn("worse than repeating the last season: in the test period", warnings)
         self.assertIn("intervals are too narrow", warnings)
 
+    def test_poor_backtests_of_a_stored_model_cause_warnings_in_full_tier(self):
+        units = 200 - 3 * abs(np.arange(40) - 34) + noise(6, 40)
+        self.run_job(to_rows(units[:, :35]), 5, train=LINEAR, monitor={"min_rows": 10})
+        to_rows(units).to_parquet(self.folder / "case.parquet", index=False)
+        self.write("later", model="case")
+        for command in ("run later.yaml", "monitor case --table rows=case.parquet"):
+            warnings = str(self.ask(f"{command} --workers 1", codes=(0, 8))["warnings"])
+            self.assertIn("worse than repeating the last season", warnings)
+            self.assertIn("intervals are too narrow", warnings)
+
     def test_columns_that_read_the_target_after_the_origin(self):
         to_rows(noise(2, 20), price=noise(2, 20)).to_parquet(self.folder / "leak.parquet")
         window = "OVER (PARTITION BY shop ORDER BY day"
@@ -123,6 +148,9 @@ class Robustness(ForecastCase):
             ("(SELECT avg(units) FROM rows)", "x", "the same table columns as the target"),
             (f"avg(units) {window} ROWS BETWEEN 3 PRECEDING AND 3 FOLLOWING)", "price", "later values of the target"),
             (f"avg(units) {window})", "price", None),
+            ("avg(units) OVER (PARTITION BY shop)", "price", "later values of the target"),
+            ("avg(units) OVER (PARTITION BY day)", "price", None),
+            ("lag(units, 7) OVER (ORDER BY day, shop)", "x", "the same table columns as the target"),
         ]:
             with self.subTest(expression):
                 sections = {"columns": COLUMNS, "forecast": {"horizon": 7, "known": known}, "train": LINEAR}

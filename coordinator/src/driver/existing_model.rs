@@ -11,7 +11,7 @@ use sheaf_score::existing_model_job::ExistingModelJob;
 use super::checks::enforce_error_limits;
 use super::evaluation_requests::EvaluationData;
 use super::forecast::{CheckedRows, prepare_and_check};
-use super::{DriverOutput, JobDriver, monitor, phases, predict, thresholds, write_section};
+use super::{DriverOutput, JobDriver, forecast_backtest, monitor, phases, predict, thresholds, write_section};
 use crate::driver::evaluation::evaluate;
 use crate::driver::job_report::{JobReportBuilder, describe_failed_checks};
 use crate::evaluation_view::evaluation_encoding;
@@ -44,6 +44,7 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
         let encoding = evaluation_encoding(job, &artifact, /* with_labels */ true);
         let data = EvaluationData::new(job, artifact.model.task(), &plan, &dataset)?;
         evaluate(driver, job, &data, &encoding, &artifact, &mut report).await?;
+        forecast_backtest::list_warnings(job, &artifact.model, &report).into_iter().for_each(|warning| driver.warn(warning));
     }
     let mut violation = thresholds::check_thresholds(job, &mut report);
     let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };

@@ -163,7 +163,7 @@ fn list_scale_inputs(artifact: &ModelArtifact) -> Vec<(&String, Option<&FeatureK
 }
 
 /// Returns warnings if a backtest of a forecast is worse than the seasonal naive forecast, or its intervals cover too little.
-pub(super) fn list_warnings(job: &Job, report: &JobReportBuilder) -> Vec<String> {
+pub(super) fn list_warnings(job: &Job, model: &Model, report: &JobReportBuilder) -> Vec<String> {
     let Some(metrics) = report.metrics.as_ref().filter(|_| job.forecast.is_some()) else { return Vec::new() };
     let find = |split: &str, name: &str| match report.folds.as_ref().filter(|folds| folds.split_name() == split) {
         Some(folds) => folds.mean(name),
@@ -185,7 +185,7 @@ pub(super) fn list_warnings(job: &Job, report: &JobReportBuilder) -> Vec<String>
     }
 
     if let (Some(level), Some(coverage), Some(rows)) =
-        (job.evaluate.prediction_intervals, find("test", "interval_coverage"), metrics.rows.get("test"))
+        (model.interval_level(), find("test", "interval_coverage"), metrics.rows.get("test"))
         && level - coverage > MAX_COVERAGE_SHORTFALL.max(2.0 * (level * (1.0 - level) / *rows as f64).sqrt())
     {
         warnings.push(format!(

@@ -28,11 +28,14 @@ pub(super) async fn resolve_calendar(
     let time = job.columns.time.as_ref().and_then(|name| series.schema.field_with_name(name).ok());
     let has_dates = time.is_some_and(|time| *time.data_type() == DataType::Date32);
     let stored_zone = if has_dates { None } else { find_stored_zone(job, &driver.context.execution, driver.now_ns).await? };
-    let survey = run_survey(driver, job, DatasetRole::Gaps, SurveyPurpose::Infer(stored_zone)).await?;
+    let survey = run_survey(driver, job, DatasetRole::Gaps, SurveyPurpose::Infer(stored_zone.clone())).await?;
     let mut resolved = job.clone();
     let settings = &mut resolved.forecast.as_mut().ok_or_else(|| ExecutionError::internal("the job is not a forecast"))?.examples;
     let (sizes, frequency) = survey.infer(settings).zip(settings.frequency).ok_or_else(too_short_error)?;
 
+    if let Some(calendar) = &mut settings.calendar {
+        calendar.is_zone_stored = stored_zone.is_some() && calendar.zone == stored_zone;
+    }
     if let (Some(calendar), Some(holidays_job)) = (&mut settings.calendar, job.holidays_job()) {
         let dataset = prepare_as(driver, DatasetRole::Holidays, &holidays_job).await?;
         calendar.holidays = Box::pin(read_holidays(dataset, &driver.context.execution.stores, calendar.zone.as_deref())).await?;

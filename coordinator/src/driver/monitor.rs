@@ -80,6 +80,7 @@ async fn evaluate_labeled_rows(
     }
     let data = evaluation_requests::EvaluationData::new(job, artifact.model.task(), &planned, &dataset)?;
     evaluate(driver, job, &data, &evaluation_encoding(job, artifact, /* with_labels */ true), artifact, report).await?;
+    super::forecast_backtest::list_warnings(job, &artifact.model, report).into_iter().for_each(|warning| driver.warn(warning));
     thresholds::check_thresholds(job, report);
     Ok(None)
 }

@@ -178,7 +178,7 @@ fn assess_model(
     artifact: &ModelArtifact,
     report: &mut JobReportBuilder,
 ) -> Option<String> {
-    for warning in forecast_backtest::list_warnings(job, report) {
+    for warning in forecast_backtest::list_warnings(job, &artifact.model, report) {
         driver.warn(warning);
     }
     if let Some(warning) = leakage::check_target_leakage(job, artifact, report.metrics.as_ref(), report.folds.as_ref()) {

@@ -47,7 +47,7 @@ pub(crate) fn check_target_leakage(forecast: &ForecastSpec, job: &Job, query: &P
     // The look-ahead check compares values, so it also knows which branch of a CASE a parameter selects.
     let is_checked = job.checks.iter().any(|check| check.rule.kind == no_look_ahead::NAME);
     let mut warnings = Vec::new();
-    for (name, reach) in trace_target_reach(&query.plan, target, horizon as u64) {
+    for (name, reach) in trace_target_reach(&query.plan, target, &forecast.time, &forecast.series, horizon as u64) {
         match (forecast.known.contains(&name), reach) {
             (true, TargetReach::Recent | TargetReach::Future) => {
                 let message = format!("`{name}` is computed from the target `{target}`, so it is not known in advance");

@@ -11,7 +11,7 @@ use sheaf_dataset::Dataset;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_formats::table::{OpenTable, TableFileStats};
 use sheaf_storage::stores::StoreRegistry;
-use sheaf_table_spec::forecast::{FactTotal, SeriesSurvey};
+use sheaf_table_spec::forecast::{ExampleSettings, FactTotal, SeriesSurvey};
 use sheaf_table_spec::time_zone::TimeZoneSpec;
 
 use crate::reader::ShardReader;
@@ -20,25 +20,54 @@ use crate::reader::ShardReader;
 const MAX_HOLIDAYS: u64 = 5_000;
 const DAY_SECONDS: i64 = 86_400;
 
-/// Returns the time zone that Parquet files state for a column, unless it is UTC. If no table has timestamps of that name, SQL
-/// has derived them from others.
-pub(crate) fn find_column_zone(tables: &[(String, OpenTable)], column: &str) -> Result<Option<String>, JobError> {
+/// Returns the time zones that Parquet files state for a column. If no table has timestamps of that name, SQL has derived
+/// them from others.
+pub(crate) fn list_column_zones(tables: &[(String, OpenTable)], column: &str) -> BTreeSet<String> {
     let mut zones: BTreeMap<bool, BTreeSet<String>> = BTreeMap::new();
     for (_, table) in tables {
         let TableFileStats::Parquet(files) = &table.stats else { continue };
         for field in files.first().into_iter().flat_map(|file| file.schema().fields().iter()) {
             if let DataType::Timestamp(_, zone) = field.data_type() {
-                let zone = zone.as_deref().filter(|zone| !matches!(*zone, "UTC" | "+00:00"));
-                zones.entry(field.name() == column).or_default().extend(zone.map(str::to_owned));
+                zones.entry(field.name() == column).or_default().extend(zone.as_deref().map(str::to_owned));
             }
         }
     }
-    let mut zones: Vec<String> = zones.into_values().next_back().into_iter().flatten().collect();
+    zones.into_values().next_back().unwrap_or_default()
+}
+
+fn is_utc(zone: &str) -> bool {
+    matches!(zone, "UTC" | "+00:00")
+}
+
+/// Returns the stored time zone of a column, unless it is UTC.
+pub(crate) fn choose_column_zone(zones: BTreeSet<String>, column: &str) -> Result<Option<String>, JobError> {
+    let mut zones: Vec<String> = zones.into_iter().filter(|zone| !is_utc(zone)).collect();
     if zones.len() > 1 || zones.iter().any(|zone| TimeZoneSpec::parse(zone).is_none()) {
         let message = format!("the time zone of `{column}` is unclear, because the tables state {}", zones.join(" and "));
         return Err(JobError::at("forecast", message).hint("name it, as in `forecast: {zone: Europe/Berlin}`"));
     }
     Ok(zones.pop())
+}
+
+/// Returns a warning if the timestamps for a trained model are stored with other `zones` than in training.
+pub(crate) fn check_column_zones(zones: &BTreeSet<String>, column: &str, settings: &ExampleSettings) -> Option<String> {
+    let is_zone_stored = settings.calendar.as_ref()?.is_zone_stored;
+    // A zone in the job file overrides those of the files.
+    if settings.zone().is_some() && !is_zone_stored {
+        return None;
+    }
+    let expected = settings.zone().unwrap_or("UTC");
+    let problem = match zones.iter().find(|zone| !is_utc(zone) && *zone != expected) {
+        Some(zone) => format!("has the time zone {zone}"),
+        None if is_zone_stored && zones.is_empty() && !settings.frequency?.has_whole_days() => {
+            "states no time zone, and is read as UTC unless its values have an offset".to_owned()
+        }
+        None => return None,
+    };
+    Some(format!(
+        "forecast: `{column}` {problem}, but the model counts days and seasons in {expected}, so forecasts may be shifted; write \
+         the times as in training, or train again on this table"
+    ))
 }
 
 /// Returns the positions of the holidays' dates and of their names.

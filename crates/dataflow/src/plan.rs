@@ -11,7 +11,7 @@ pub mod preparation;
 mod removed_columns;
 mod shard_size;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::prelude::SessionContext;
@@ -64,16 +64,9 @@ pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> B
         // Only a calendar that training has completed has a history.
         let is_trained = forecast.examples.calendar.as_ref().is_some_and(|calendar| calendar.history_days > 0);
         let has_dates = series.schema.field_with_name(&forecast.time).is_ok_and(|time| *time.data_type() == DataType::Date32);
-        if !is_training
-            && is_trained
-            && !has_dates
-            && let Some(zone) = find_stored_zone(job, execution, now_ns).await?
-        {
-            examples.warnings.push(format!(
-                "forecast: `{}` has the time zone {zone}, but the model counts days and seasons in UTC, so forecasts may be \
-                 shifted; write the times as in training, or train again on this table",
-                forecast.time
-            ));
+        if !is_training && is_trained && !has_dates {
+            let zones = list_stored_zones(job, &forecast.time, execution, now_ns).await?;
+            examples.warnings.extend(crate::forecast_calendar::check_column_zones(&zones, &forecast.time, &forecast.examples));
         }
         Ok(examples)
     })
@@ -115,10 +108,20 @@ pub fn find_stored_zone<'a>(
 ) -> BoxFuture<'a, Result<Option<String>, DataError>> {
     Box::pin(async move {
         let Some(forecast) = job.forecast.as_ref().filter(|forecast| forecast.examples.zone().is_none()) else { return Ok(None) };
-        let expanded = job.expand_sql()?;
-        let inputs = QueryInputs::open(&expanded, execution, now_ns).await?;
-        Ok(crate::forecast_calendar::find_column_zone(&inputs.open_tables, &forecast.time)?)
+        let zones = list_stored_zones(job, &forecast.time, execution, now_ns).await?;
+        Ok(crate::forecast_calendar::choose_column_zone(zones, &forecast.time)?)
     })
+}
+
+async fn list_stored_zones(
+    job: &Job,
+    column: &str,
+    execution: &ExecutionContext,
+    now_ns: i64,
+) -> Result<BTreeSet<String>, DataError> {
+    let expanded = job.expand_sql()?;
+    let inputs = QueryInputs::open(&expanded, execution, now_ns).await?;
+    Ok(crate::forecast_calendar::list_column_zones(&inputs.open_tables, column))
 }
 
 /// Replans a job from its earlier plan `previous`. The tables are pinned again, and the query is replanned only if they

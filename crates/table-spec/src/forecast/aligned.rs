@@ -1,9 +1,9 @@
 //! Series alignment: assigns the rows of one series to the periods of the calendar, and finds its closed periods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::calendar::{AbsentPeriods, CALENDAR_NAMES, SeriesCalendar, locate_in_week};
-use super::frequency::SeriesFrequency;
+use super::frequency::{DAY_SECONDS, SeriesFrequency};
 use super::grid::{DAY, TimeGrid, format_time, to_local};
 use super::settings::{ExampleSettings, MAX_PERIODS};
 
@@ -11,6 +11,11 @@ use super::settings::{ExampleSettings, MAX_PERIODS};
 const TIME_TOLERANCE: f64 = 0.25;
 /// The largest magnitude of a value, whose square must be finite.
 pub(super) const MAX_VALUE: f64 = 1e100;
+/// The number of evenly spaced rows that show a lower frequency. Rare orders between zeros can be so by chance, and need more.
+const MIN_SPACED_ROWS: usize = 4;
+const MIN_SPACED_ORDERS: usize = 8;
+/// The number of past dates from which a holiday's effect can be learned.
+const MIN_HOLIDAY_DATES: usize = 3;
 pub(super) const OUT_OF_RANGE: &str = "would be forecast beyond the range of times; shorten `forecast.horizon`";
 
 /// The rows of one series.
@@ -202,10 +207,13 @@ impl<'a> AlignedSeries<'a> {
         Ok(absent)
     }
 
-    /// Returns whether the values are evenly spaced, but several periods apart.
+    /// Returns whether the rows with a value are evenly spaced, but several periods apart.
     pub fn has_lower_frequency(&self) -> bool {
-        let pairs = || self.observed.windows(2).map(|pair| (&self.points[pair[0]], &self.points[pair[1]]));
-        if self.observed.len() < 4 || pairs().any(|(earlier, later)| later.position == earlier.position + 1) {
+        let rows: Vec<&SeriesPoint> =
+            self.observed.iter().map(|point| &self.points[*point]).filter(|point| point.has_row).collect();
+        let min_rows = if rows.len() < self.observed.len() { MIN_SPACED_ORDERS } else { MIN_SPACED_ROWS };
+        let pairs = || rows.windows(2).map(|pair| (pair[0], pair[1]));
+        if rows.len() < min_rows || pairs().any(|(earlier, later)| later.position == earlier.position + 1) {
             return false;
         }
         let mut gaps: Vec<i64> = pairs().map(|(earlier, later)| later.index - earlier.index).collect();
@@ -220,6 +228,22 @@ impl<'a> AlignedSeries<'a> {
 
     fn find_holiday(&self, point: &SeriesPoint) -> Option<u32> {
         self.calendar?.find_holiday(self.grid.find_date(point.time))
+    }
+
+    /// Counts the points on a holiday at which the series has had values on too few dates to show its effect.
+    pub fn count_rare_holidays<'p>(&self, points: impl Iterator<Item = &'p SeriesPoint>) -> usize {
+        // A longer period covers a holiday, whatever its own date.
+        if self.grid.frequency.seconds() > DAY_SECONDS {
+            return 0;
+        }
+        let is_rare = |holiday: &u32| {
+            let past =
+                self.observed.iter().map(|point| &self.points[*point]).filter(|point| self.find_holiday(point) == Some(*holiday));
+            past.map(|point| self.grid.find_date(point.time)).collect::<BTreeSet<_>>().len() < MIN_HOLIDAY_DATES
+        };
+        let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
+        points.filter_map(|point| self.find_holiday(point)).for_each(|holiday| *counts.entry(holiday).or_default() += 1);
+        counts.into_iter().filter(|(holiday, _)| is_rare(holiday)).map(|(_, count)| count).sum()
     }
 
     /// Finds the times of the week and the holidays at which the series has never had a value.

@@ -46,6 +46,8 @@ pub enum AbsentPeriods {
 pub struct SeriesCalendar {
     /// The time zone, unless it is UTC.
     pub zone: Option<String>,
+    /// Whether the files stated that zone in training, so that later times without one are probably local.
+    pub is_zone_stored: bool,
     /// By default, absent periods are closed if they clearly recur, and otherwise missing, with a warning.
     pub absent: Option<AbsentPeriods>,
     /// The times of the week that count as periods, unless all do.

@@ -31,6 +31,11 @@ impl AlignedSeries<'_> {
     pub(super) fn measure_seasons(&self, settings: &ExampleSettings, rows: &SeriesRows) -> Option<[[SeasonEvidence; 2]; 2]> {
         let ExampleSelection::History { cutoffs, .. } = &settings.selection else { return None };
         let end = settings.divide_cutoffs(cutoffs).1.first().copied().unwrap_or(i64::MAX);
+        Some(self.observe_before(end, settings, rows)?.measure_seasons())
+    }
+
+    /// Returns the history before a time, unless it is empty.
+    pub(super) fn observe_before(&self, end: i64, settings: &ExampleSettings, rows: &SeriesRows) -> Option<RobustHistory> {
         // The priors of an earlier training must not affect the next one.
         let mut history = self.create_history(self.list_seasons(settings), [[0; 2]; 2], rows);
         let mut latest_period = -1;
@@ -40,6 +45,6 @@ impl AlignedSeries<'_> {
                 history.observe(latest_period as usize, value);
             }
         }
-        (latest_period >= 0).then(|| history.measure_seasons())
+        (latest_period >= 0).then_some(history)
     }
 }

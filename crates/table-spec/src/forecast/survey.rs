@@ -12,9 +12,13 @@ use super::aligned::{AlignedSeries, SeriesRows};
 use super::calendar::{OpeningHours, SeriesCalendar, locate_in_week};
 use super::frequency::{DAY_SECONDS, SeriesFrequency};
 use super::grid::{DAY, SECOND, TimeGrid, choose_zone, format_time, has_monthly_dates, number_period, to_local};
+use super::origins::ForecastPair;
 use super::settings::{ExampleSelection, ExampleSettings};
 
 const MINUTE: i64 = 60 * SECOND;
+/// A known number is unusual if it leaves its past range by these fractions of the range's width and of its magnitude.
+const RANGE_MARGIN: f64 = 0.25;
+const MAGNITUDE_MARGIN: f64 = 0.05;
 
 /// The purpose of a survey.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -45,6 +49,8 @@ pub enum SeriesFact {
     OutsideHours,
     /// The series has a lower frequency.
     LowerFrequency,
+    /// The number of values that the baseline ignores as gross errors.
+    GrossErrors,
     /// The number of held-out values that are not forecast.
     LeftOut,
     /// The number of held-out values that are forecast from a constant history.
@@ -53,6 +59,10 @@ pub enum SeriesFact {
     Closed,
     /// The number of forecasts that lack a known number which the history nearly always has.
     MissingKnown,
+    /// The number of forecasts with a known number far outside the range of the history.
+    UnusualKnown,
+    /// The number of forecasts for holidays that the series has rarely seen.
+    RareHoliday,
     /// The time of the last forecast.
     ForecastEnd,
     /// The weight of the series in the reliability of the seasonal band that is the key, in millionths.
@@ -138,6 +148,9 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
         facts.insert((SeriesFact::Due, due.time.div_euclid(SECOND)), 1);
     }
 
+    counts.extend(
+        series.observe_before(i64::MAX, settings, rows).map(|history| (SeriesFact::GrossErrors, history.count_gross_errors())),
+    );
     for (band, evidence) in (0_i64..).zip(series.measure_seasons(settings, rows).unwrap_or_default().into_iter().flatten()) {
         let weight = 1e6 * evidence.weight();
         facts.insert((SeriesFact::SeasonWeight, band), weight.round() as i64);
@@ -160,17 +173,34 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
     } else if is_future {
         let pairs = series.select_pairs(settings, rows)?;
         counts.push((SeriesFact::Closed, if rows.has_known_columns() { 0 } else { settings.horizon - pairs.len() }));
-        // Where nulls are common, as for a discount, the model has learned their meaning.
-        let count_nulls =
-            |column: &[f64]| series.observed.iter().filter(|point| column[series.points[**point].row].is_nan()).count();
-        let required: Vec<&Vec<f64>> =
-            rows.known.iter().filter(|column| 20 * count_nulls(column) < series.observed.len()).collect();
-        let incomplete = pairs.iter().filter(|(_, point)| required.iter().any(|column| column[point.row].is_nan()));
-        counts.push((SeriesFact::MissingKnown, incomplete.count()));
+        counts.extend(check_known_columns(&series, rows, &pairs));
+        counts.push((SeriesFact::RareHoliday, series.count_rare_holidays(pairs.iter().map(|(_, point)| point))));
         facts.extend(pairs.last().map(|(_, point)| ((SeriesFact::ForecastEnd, 0), point.time.div_euclid(SECOND))));
     }
     facts.extend(counts.into_iter().map(|(fact, count)| ((fact, 0), count as i64)));
     Ok(facts)
+}
+
+/// Counts the forecasts whose known numbers are unlike those of the history.
+fn check_known_columns(series: &AlignedSeries<'_>, rows: &SeriesRows, pairs: &[ForecastPair]) -> [(SeriesFact, usize); 2] {
+    let mut required = Vec::new();
+    let mut ranges = Vec::new();
+    for column in &rows.known {
+        let past = || series.observed.iter().map(|point| column[series.points[*point].row]).filter(|value| !value.is_nan());
+        // Where nulls are common, as for a discount, the model has learned their meaning.
+        if 20 * (series.observed.len() - past().count()) < series.observed.len() {
+            required.push(column);
+        }
+        if let Some((low, high)) = past().reduce(f64::min).zip(past().reduce(f64::max)) {
+            let margin = (RANGE_MARGIN * (high - low)).max(MAGNITUDE_MARGIN * low.abs().max(high.abs()));
+            ranges.push((column, low - margin, high + margin));
+        }
+    }
+
+    let planned = || pairs.iter().map(|(_, point)| point.row);
+    let missing = planned().filter(|row| required.iter().any(|column| column[*row].is_nan()));
+    let unusual = planned().filter(|row| ranges.iter().any(|(column, low, high)| column[*row] < *low || column[*row] > *high));
+    [(SeriesFact::MissingKnown, missing.count()), (SeriesFact::UnusualKnown, unusual.count())]
 }
 
 /// The total of one fact and key over all series.
@@ -284,7 +314,7 @@ impl SeriesSurvey {
         warn(
             SeriesFact::LowerFrequency,
             &format!("series with a lower frequency than the model's ({period})"),
-            "each value counts as that of one period, so train another model for these series",
+            "each value counts as that of one period, so if they are longer totals, train another model for these series",
         );
         if calendar.absent.is_none() {
             warn(
@@ -308,6 +338,22 @@ impl SeriesSurvey {
             SeriesFact::MissingKnown,
             "future rows with a null in `forecast.known`",
             "they are forecast as if it had its past mean, so fill in the planned values",
+        );
+        warn(
+            SeriesFact::UnusualKnown,
+            "future rows with a value of `forecast.known` far outside the series' past values",
+            "its effect is not extrapolated and may be underestimated, so check the value and its unit",
+        );
+        warn(
+            SeriesFact::RareHoliday,
+            "forecasts for holidays that the series has seen at most twice",
+            "their effect may be underestimated and their intervals too narrow, so add history or give similar ones one name",
+        );
+        warn(
+            SeriesFact::GrossErrors,
+            "outliers that the baseline ignores",
+            "they dwarf the rest of their series, so replace them with NULL if they are wrong, or remove the earlier rows if \
+             they start a new level",
         );
         warn(
             SeriesFact::LeftOut,

@@ -66,6 +66,11 @@ impl RobustHistory {
         self.series.push(period, value);
     }
 
+    /// Returns the number of observations that are ignored as gross errors.
+    pub fn count_gross_errors(&self) -> usize {
+        self.series.periods.iter().filter(|period| self.series.lagged(**period, 0).is_nan()).count()
+    }
+
     /// Returns the evidence for the priors from a history that has at least one observation.
     pub fn measure_seasons(&mut self) -> [[SeasonEvidence; 2]; 2] {
         self.decompose();

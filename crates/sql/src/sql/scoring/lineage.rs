@@ -91,6 +91,8 @@ pub(super) struct CallUse {
     pub window: Option<Box<WindowFunction>>,
     /// The direct origins of its arguments, without those that only order the rows.
     pub inputs: OriginSet,
+    /// The direct origins of a window's `PARTITION BY`.
+    pub partition: OriginSet,
 }
 
 /// The lineage of a plan.
@@ -378,8 +380,11 @@ impl ColumnLineage {
             Expr::AggregateFunction(call) => (call.params.args, None),
             other => (vec![other], None),
         };
-        let direct = arguments.iter().flat_map(Expr::column_refs).flat_map(|column| scope.find(column).direct).collect();
-        self.calls.push(CallUse { origin: self.origins.len(), window, inputs: direct });
+        let find_origins = |exprs: &[Expr]| -> OriginSet {
+            exprs.iter().flat_map(Expr::column_refs).flat_map(|column| scope.find(column).direct).collect()
+        };
+        let partition = window.as_ref().map(|call| find_origins(&call.params.partition_by)).unwrap_or_default();
+        self.calls.push(CallUse { origin: self.origins.len(), window, inputs: find_origins(&arguments), partition });
         self.new_origin(None, inputs)
     }
 
@@ -413,7 +418,7 @@ impl ColumnLineage {
         for subquery in subqueries {
             let outputs = self.trace_node(&subquery.subquery, Some(scope), RowConsumer::Subquery);
             let inputs = outputs.iter().flat_map(|output| &output.direct).copied().collect();
-            self.calls.push(CallUse { origin: self.origins.len(), window: None, inputs });
+            self.calls.push(CallUse { origin: self.origins.len(), window: None, inputs, partition: OriginSet::new() });
             sources.add(&self.new_origin(None, outputs.into_iter().flat_map(|output| output.transitive).collect()));
         }
         self.computed.extend(&sources.transitive);

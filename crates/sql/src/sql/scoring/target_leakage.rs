@@ -19,8 +19,14 @@ pub enum TargetReach {
     Future,
 }
 
-/// Returns the reach of every output column of a plan whose views are inlined.
-pub fn trace_target_reach(plan: &LogicalPlan, target: &str, horizon: u64) -> Vec<(String, TargetReach)> {
+/// Returns the reach of every output column of a plan whose views are inlined. `series` are the columns that identify one.
+pub fn trace_target_reach(
+    plan: &LogicalPlan,
+    target: &str,
+    time: &str,
+    series: &[String],
+    horizon: u64,
+) -> Vec<(String, TargetReach)> {
     let lineage = ColumnLineage::trace(plan);
     let Some((_, target)) = lineage.outputs.iter().find(|(name, _)| name == target) else { return Vec::new() };
     let is_value = |origin: &usize| lineage.origins[*origin].as_ref().is_none_or(|column| !column.is_temporal);
@@ -29,6 +35,12 @@ pub fn trace_target_reach(plan: &LogicalPlan, target: &str, horizon: u64) -> Vec
     // One factor of the target, such as the price in a revenue, does not reveal it.
     let reveals_target = |origins: &OriginSet| !direct.is_empty() && origins.is_superset(&direct);
 
+    let is_partitioned_by = |call: &CallUse, column: &str| {
+        let mut outputs = lineage.outputs.iter().filter(|(name, _)| name == column);
+        outputs.all(|(_, sources)| sources.direct.is_empty() || !sources.direct.is_disjoint(&call.partition))
+    };
+    let is_unordered = |call: &CallUse| call.window.as_ref().is_some_and(|window| window.params.order_by.is_empty());
+
     let find_reach = |sources: &ValueSources| {
         let origins = follow_arguments(&lineage, &sources.direct);
         let calls = lineage.calls.iter().filter(|call| origins.contains(&call.origin) && reveals_target(&call.inputs));
@@ -36,6 +48,9 @@ pub fn trace_target_reach(plan: &LogicalPlan, target: &str, horizon: u64) -> Vec
         let shares_columns = !table_columns.is_empty() && columns_of(&lineage, &origins).is_superset(&table_columns);
         let otherwise = if shares_columns { TargetReach::Unknown } else { TargetReach::BeforeHorizon };
         let classify = |call: &CallUse| match classify_call(call, horizon) {
+            _ if is_unordered(call) && !is_partitioned_by(call, time) => TargetReach::Future,
+            // In a window over several series, a number of rows is fewer periods.
+            TargetReach::BeforeHorizon if !series.iter().all(|column| is_partitioned_by(call, column)) => TargetReach::Unknown,
             // Another window may move the result further into the past.
             TargetReach::Recent if !sources.direct.contains(&call.origin) => TargetReach::Unknown,
             reach => reach,
