@@ -60,10 +60,12 @@ class Forecasts(ForecastCase):
         with tarfile.open(Path(__file__).parent / "released_records" / "forecast.tar.xz") as archive:
             archive.extractall(self.folder, filter="data")
         publish = {"promote": {"to": "champion", "metric": "mae", "by": -1e9}}
-        sections = SECTIONS | {"forecast": {"horizon": 7, "known": "price"}, "train": LINEAR, "publish": publish}
+        sections = SECTIONS | {"forecast": {"horizon": 7, "known": "price"}, "publish": publish}
         for version in (1, 2):
             self.sheaf(f"models promote released@{version} champion")
-            self.write("released", tables={"rows": "released.parquet"}, seed=version, **sections)
+            # An identical model would not become a new version.
+            sections["train"] = LINEAR | {"l2": 0.001 * version}
+            self.write("released", tables={"rows": "released.parquet"}, **sections)
             promotion = self.ask("run released.yaml --workers 1")["promotion"]
             self.assertEqual(promotion["promoted"], version == 2, promotion["text"])
             self.assertEqual("another release" in promotion["text"], version == 1)
