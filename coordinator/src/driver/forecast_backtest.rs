@@ -9,6 +9,7 @@ use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_errors::ExecutionError;
 use sheaf_job::forecast::{DEFAULT_METRIC, SCALED_TARGET_COLUMN};
 use sheaf_job::{FOLDS, Job, SplitSpec, TrainSpec};
+use sheaf_learn::metrics::INTERVAL_COVERAGE;
 use sheaf_learn::metrics::model_assessment::AssessmentResult;
 use sheaf_learn::model::Model;
 use sheaf_learn::model::forecast::ForecastModel;
@@ -185,7 +186,7 @@ pub(super) fn list_warnings(job: &Job, model: &Model, report: &JobReportBuilder)
     }
 
     if let (Some(level), Some(coverage), Some(rows)) =
-        (model.interval_level(), find("test", "interval_coverage"), metrics.rows.get("test"))
+        (model.interval_level(), find("test", INTERVAL_COVERAGE), metrics.rows.get("test"))
         && level - coverage > MAX_COVERAGE_SHORTFALL.max(2.0 * (level * (1.0 - level) / *rows as f64).sqrt())
     {
         warnings.push(format!(

@@ -55,7 +55,7 @@ pub use binary_confusion::BinaryConfusion;
 pub use curves::EvaluationCurve;
 pub use definition::MetricDefinition;
 pub use multiclass::{ClassMetrics, ConfusionMatrix, MAX_CONFUSION_CLASSES};
-pub use prediction_intervals::INTERVAL_METRICS;
+pub use prediction_intervals::{INTERVAL_COVERAGE, INTERVAL_METRICS};
 pub use program::DEFAULT_PER_PASS;
 pub use program_builder::build;
 pub use registry::{

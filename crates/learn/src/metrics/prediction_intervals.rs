@@ -4,10 +4,13 @@ use sheaf_model_spec::task::PredictionTask;
 
 use super::definition::{HIGHER_IS_BETTER, LOWER_IS_BETTER, MetricComputation, MetricDefinition};
 
+/// The name of the metric that forecasts compare with the level of their intervals.
+pub const INTERVAL_COVERAGE: &str = "interval_coverage";
+
 /// The metrics that every model with prediction intervals reports.
 pub const INTERVAL_METRICS: &[MetricDefinition] = &[
     MetricDefinition {
-        name: "interval_coverage",
+        name: INTERVAL_COVERAGE,
         tasks: &[PredictionTask::Regression],
         doc: "fraction of the targets that lie in their prediction interval",
         computation: MetricComputation::Interval(|[lower, upper], y, _| f64::from(lower <= y && y <= upper)),
