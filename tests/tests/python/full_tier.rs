@@ -346,10 +346,10 @@ fn cluster_changes_and_interruptions() {
 #[test]
 #[ignore = "full tier"]
 fn cluster_upgrade_from_the_previous_release() {
-    match std::env::var_os("SHEAF_TEST_OLD_PROGRAM") {
-        Some(_) => passes_with_conda("kubernetes", "test_cluster_upgrade_full"),
-        None => report_skip("set SHEAF_TEST_OLD_PROGRAM to the previous release's executable, as deploy/check_release.py does"),
+    if std::env::var_os("SHEAF_TEST_OLD_PROGRAM").is_none() {
+        return report_skip("set SHEAF_TEST_OLD_PROGRAM to the previous release's executable, as deploy/check_release.py does");
     }
+    passes_with_conda("kubernetes", "test_cluster_upgrade_full");
 }
 
 #[test]
