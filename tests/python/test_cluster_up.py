@@ -41,6 +41,8 @@ class ClusterUp(ManagedClusterCase):
         with urllib.request.urlopen(link) as page:
             self.assertIn(b"Sheaf", page.read())
         self.wait_for_workers(0)
+        usage = self.ask("usage")
+        self.assertEqual((usage["namespaces"], usage["jobs"]), ([], []), "the trial job is charged to nobody")
         self.check_job()
         self.assertIn("line", self.sheaf("models list").stdout)
         wait_for(lambda: not list(self.home.glob("state/workers/*/*.pid")))

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sheaf_cluster::autoscale::ORPHAN_TIMEOUT;
 use sheaf_cluster::id::{JobId, Millis, WorkerId};
-use sheaf_cluster::usage::{MeteredMachine, WorkerUsage, divide_usage};
+use sheaf_cluster::usage::{MeteredMachine, TRIAL_NAMESPACE, WorkerUsage, divide_usage};
 use sheaf_errors::ExecutionError;
 use sheaf_proto::v1;
 
@@ -74,14 +74,15 @@ impl UsageMeter {
             machines.push(MeteredMachine { worker: Some(WorkerId(worker.worker)), ..machine });
         }
         machines.extend(launched.into_values());
-        let consumers: Vec<_> = workloads.iter().map(|workload| &workload.workers).collect();
+        let mut charged: Vec<_> = workloads.iter_mut().filter(|workload| workload.namespace != TRIAL_NAMESPACE).collect();
+        let consumers: Vec<_> = charged.iter().map(|workload| &workload.workers).collect();
         let (shares, idle) = divide_usage(&machines, &consumers, self.metered_until..now);
         self.metered_until = self.metered_until.max(now);
 
         let month = format_month(now);
         let mut status = context.fleet.lock();
         self.add(&mut status.accounts, idle_account(&month), idle);
-        for (workload, share) in workloads.iter_mut().zip(shares) {
+        for (workload, share) in charged.iter_mut().zip(shares) {
             self.add(&mut status.accounts, namespace_account(&month, &workload.namespace), share);
             if let Some(origin) = &workload.origin {
                 let account = origin.choose_account(&status.accounts, &month, &workload.namespace);

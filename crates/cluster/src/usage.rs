@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Millis, WorkerId};
 
+/// The namespace of the trial job of `sheaf cluster up`. Its time is the cluster's own, and so counts as idle.
+pub const TRIAL_NAMESPACE: &str = "sheaf-trial";
+
 /// An amount of worker time, and its cost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct WorkerUsage {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use sheaf_cluster::usage::TRIAL_NAMESPACE;
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_proto::v1;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
@@ -25,8 +26,6 @@ use crate::watch::follow;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of log entries by which a working member of a busy group may be behind.
 const MAX_LAG: u64 = 16;
-/// The trial job's name and namespace. No team's budget or quota applies there.
-const TRIAL_NAME: &str = "sheaf-trial";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time for which the trial job waits for a job slot.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -88,7 +87,7 @@ impl OperatorProbe<'_> {
 
     async fn copy_table(&self, addresses: &str) -> Result<bool, CommandError> {
         let connection =
-            ClusterConnection { target: self.target(addresses), namespace: TRIAL_NAME.to_owned(), allow: Vec::new() };
+            ClusterConnection { target: self.target(addresses), namespace: TRIAL_NAMESPACE.to_owned(), allow: Vec::new() };
         let cluster = RemoteCluster::connect(&connection, None).await?;
         let mut client = cluster.job_client();
         let before = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner().autoscaler.unwrap_or_default();
@@ -96,12 +95,12 @@ impl OperatorProbe<'_> {
             return Ok(skip_trial(LIMIT_REACHED));
         }
 
-        let creation = v1::CreateDownloadRequest { namespace: TRIAL_NAME.to_owned() };
+        let creation = v1::CreateDownloadRequest { namespace: TRIAL_NAMESPACE.to_owned() };
         let output = cluster.data_client().create_download(creation).await?.into_inner();
         let submission = v1::SubmitJobRequest {
             idempotency_key: choose_idempotency_key(None),
             order: build_trial_request(&cluster, &output.location).await?,
-            namespace: TRIAL_NAME.to_owned(),
+            namespace: TRIAL_NAMESPACE.to_owned(),
             // The job of an interrupted command must not launch workers forever.
             deadline_ms: (self.trial_timeout + QUEUE_TIMEOUT).as_millis() as u64,
             ..Default::default()
@@ -118,7 +117,7 @@ impl OperatorProbe<'_> {
         let outcome = follow(client, &job, &ProgressReporter::quiet()).await?;
         cluster
             .data_client()
-            .delete_download(v1::DeleteDownloadRequest { namespace: TRIAL_NAME.to_owned(), id: output.id })
+            .delete_download(v1::DeleteDownloadRequest { namespace: TRIAL_NAMESPACE.to_owned(), id: output.id })
             .await?;
         if !has_ended? {
             return Ok(false);
@@ -168,7 +167,7 @@ impl OperatorProbe<'_> {
 async fn build_trial_request(cluster: &RemoteCluster, output: &str) -> Result<String, CommandError> {
     let directory = tempfile::tempdir().map_err(ExecutionError::internal)?;
     let file = directory.path().join("job.json");
-    let job = json!({"version": 1, "name": TRIAL_NAME, "tables": {"trial": "trial.csv"}, "write": {"prepared": "output"}});
+    let job = json!({"version": 1, "name": TRIAL_NAMESPACE, "tables": {"trial": "trial.csv"}, "write": {"prepared": "output"}});
     std::fs::write(&file, job.to_string()).map_err(ExecutionError::internal)?;
     std::fs::write(directory.path().join("trial.csv"), "id,name\n1,a\n2,b\n").map_err(ExecutionError::internal)?;
 
