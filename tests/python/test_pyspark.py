@@ -96,6 +96,17 @@ class DataFrames(SessionCase):
             rows.show()
         self.assertNotIn("__", str(caught.exception))
 
+    def test_an_error_is_not_blamed_on_an_expression_that_needs_its_context(self):
+        rows = self.spark.range(4).withColumn("one", F.lit(1)).selectExpr("id", "id % 2 + one AS k")
+        groups = rows.rollup("k").agg((F.sum("id") + F.col("k")).alias("mixed"), F.grouping("k").alias("level"))
+        for wrong in (F.array("mixed") + F.col("level"), F.expr("array(mixed) + level")):
+            with self.assertRaisesRegex(AnalysisException, "in `wrong`"):
+                groups.withColumn("wrong", wrong).collect()
+        with self.assertRaisesRegex(AnalysisException, "in `total`"):
+            rows.groupBy("k").agg(F.max("id"), F.sum(F.array("id")).alias("total")).collect()
+        with self.assertRaisesRegex(AnalysisException, r"in `.*array\(mixed\)"):
+            groups.filter(F.array("mixed") + 1 > 0).collect()
+
     def test_what_would_change_a_result_is_rejected_by_name(self):
         pq.write_table(pa.table({"x": [1]}), "a.parquet")
         Path("a.csv").write_text("1\n")

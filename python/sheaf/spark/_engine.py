@@ -34,7 +34,7 @@ from ._messages import DATA_TOPICS, Reporter, convert_error
 from ._options import locate
 from ._previews import find_prefix, push_limit
 from ._settings import DEFAULT_SETTINGS, get_settings
-from ._source_map import build_source_map
+from ._source_map import build_source_map, list_origins
 from ._steps import Query, Step, find_ids, new_id, new_name, render
 from ._stored_files import StoredFiles
 from ._text import quote
@@ -450,13 +450,13 @@ class Engine:
         except InvalidJob as error:
             if error.code == "no_rows":
                 raise
-            suspects = [(s, sql) for s in query.steps for sql in list(s.origins) if sql in query.sql]
-            for step, sql in suspects[:_MAX_SUSPECTS]:
+            # Each probe is a part of the query, so it cannot fail for a reason of its own.
+            for step, item, origin in list_origins(query)[:_MAX_SUSPECTS]:
                 try:
-                    self._run_query(replace(render(f"SELECT {sql} FROM {step.name} {_NO_ROWS}", [step]), steps=[]))
+                    self._run_query(replace(render(f"SELECT {item} FROM {step.name} {_NO_ROWS}", [step]), steps=[]))
                 except InvalidJob as cause:
-                    if cause.reason.splitlines()[:1] == error.reason.splitlines()[:1]:
-                        raise convert_error(cause, f"\n  in {step.origins[sql]}") from error
+                    if cause.code == error.code:
+                        raise convert_error(cause, f"\n  in {origin}") from error
             raise
 
 

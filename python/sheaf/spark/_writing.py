@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import tempfile
 import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -13,9 +12,8 @@ from typing import Any
 
 from pyspark.sql import types as t
 
-from .._cluster import session
 from ._config import AUTO_MERGE, OVERWRITE_MODE, USER_METADATA
-from ._directories import check_removable, commit_directory
+from ._directories import check_removable
 from ._engine import FILES_MARKER, Engine, select_rows
 from ._errors import AnalysisError, IllegalArgumentError, PathExistsError, UnsupportedError
 from ._frame import SINGLE_PARTITION, Column, Frame
@@ -79,8 +77,7 @@ def write(engine: Engine, frame: Frame, target: Target) -> bool:
             frame = engine.copy_rows(frame)
             engine = engine.on_local_cluster()
         if target.mode == "overwrite" and directory.is_file():
-            _replace_file(engine, frame, output, directory)
-            return True
+            frame = _remove_file(engine, frame, directory)
         directory.parent.mkdir(parents=True, exist_ok=True)
         engine.cluster.env([directory.parent])
         output["prepared"] = str(directory)
@@ -108,14 +105,13 @@ def _is_taken(engine: Engine, target: Target) -> bool:
     return True
 
 
-def _replace_file(engine: Engine, frame: Frame, output: dict[str, Any], file: Path) -> None:
-    """Exchanges a data file for a finished directory. The engine needs a directory for its lock."""
+def _remove_file(engine: Engine, frame: Frame, file: Path) -> Frame:
+    """Makes room for a directory once the rows are stored, because their query may fail or read the file."""
     if file.stat().st_size and not _DATA_FILE.fullmatch(file.name):
         raise AnalysisError(f"Cannot overwrite {file}, which is not a data file. Remove it, or choose another path.")
-    with tempfile.TemporaryDirectory(dir=session().scratch()) as scratch:
-        staged = Path(scratch, "output")
-        engine.write(select_rows(frame), frame, output | {"prepared": str(staged)})
-        commit_directory(staged, file, "overwrite")
+    stored = engine.checkpoint(frame)
+    file.unlink(missing_ok=True)
+    return stored
 
 
 def report_local_times(engine: Engine, frame: Frame) -> None:
