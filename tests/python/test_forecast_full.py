@@ -3,6 +3,7 @@
 import numpy as np
 import pandas as pd
 from forecast_case import BOOSTING, KEYS, LINEAR, ForecastCase, make_sales
+from standing_cluster import StandingCluster
 
 SALES = make_sales()
 
@@ -64,3 +65,24 @@ class Forecasts(ForecastCase):
         pd.testing.assert_frame_equal(
             local, self.forecast("stored", many, "--monitor off --workers 3"), check_exact=True
         )
+
+    def test_kills_in_each_phase_leave_the_model_unchanged(self):
+        expected = self.fit("killed", make_sales(120), split=None)["model"]["sha256"]
+        with StandingCluster(self.folder) as cluster:
+            hold, reached = cluster.root / "hold", cluster.root / "hold.reached"
+            cluster.add_worker()
+            job = None
+            # The second hold of `train` is in the final model's training.
+            for point in ["train 5", "fit features again 0", "train 5", "fit intervals 0"]:
+                worker = cluster.add_worker()
+                hold.with_suffix(".new").write_text(point)
+                hold.with_suffix(".new").replace(hold)
+                job = job or cluster.submit("killed.yaml")
+                cluster.wait_until(lambda point=point: reached.exists() and reached.read_text() == point, point)
+                cluster.kill(worker)
+                cluster.kill(cluster.coordinators[1])
+                cluster.start_coordinator(1)
+                cluster.wait_until(lambda: cluster.run("cluster status", code=None).returncode == 0, "a leader")
+            hold.unlink()
+            summary = cluster.finish(job)
+        self.assertEqual((summary["result"]["model"]["sha256"], summary["restarts"]), (expected, 4))
