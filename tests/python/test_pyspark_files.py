@@ -220,6 +220,17 @@ class Writers(SessionCase):
         self.assertEqual(self.spark.read.csv("single/o.csv").collect(), [("10",)])
         self.assertCountEqual(os.listdir("single"), ["o.csv", "main.py"])
 
+    def test_a_rejected_overwrite_keeps_a_plain_data_file(self):
+        put("kept/o.csv", "9\n")
+        rows = self.spark.read.csv("kept/o.csv", "a int")
+        for message, writer in {
+            "Null": rows.selectExpr("a", "NULL p").write.format("parquet"),
+            "ALL_PARTITION_COLUMNS_NOT_ALLOWED": rows.write.format("csv").partitionBy("a"),
+            "INVALID_PARTITION_COLUMN": rows.selectExpr("a", "array(a) p").write.format("csv").partitionBy("p"),
+        }.items():
+            self.assertRaisesRegex(PySparkException, message, writer.save, "kept/o.csv", mode="overwrite")
+            self.assertEqual(Path("kept/o.csv").read_text(), "9\n")
+
     def test_an_overwrite_spares_a_directory_with_other_files(self):
         put("project/main.py", "pass")
         self.assertRaisesRegex(PySparkException, "main.py", self.spark.range(1).write.csv, "project", "overwrite")

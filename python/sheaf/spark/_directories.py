@@ -1,4 +1,4 @@
-"""Commits of saved models from this process's temporary directory.
+"""Commits from this process's temporary directory: saved models, and outputs that replace a plain file.
 
 DuckDB and polars also read hidden directories. Files that have to wait beside an output therefore get a suffix, in a
 locked staging directory that the next commit there removes if its process has died.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import tempfile
 import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -12,8 +13,9 @@ from typing import Any
 
 from pyspark.sql import types as t
 
+from .._cluster import session
 from ._config import AUTO_MERGE, OVERWRITE_MODE, USER_METADATA
-from ._directories import check_removable
+from ._directories import check_removable, commit_directory
 from ._engine import FILES_MARKER, Engine, select_rows
 from ._errors import AnalysisError, IllegalArgumentError, PathExistsError, UnsupportedError
 from ._frame import SINGLE_PARTITION, Column, Frame
@@ -49,6 +51,7 @@ def write(engine: Engine, frame: Frame, target: Target) -> bool:
         raise UnsupportedError(f"writing the format {target.form}", "use parquet, delta, csv, json or text")
     if len({column.name.lower() for column in frame.columns}) < len(frame.columns):
         raise AnalysisError("Cannot write two columns of the same name. Rename or drop one.", "COLUMN_ALREADY_EXISTS")
+    _check_partitions(engine, frame, target)
     if target.form == "parquet":
         frame = _format_partitions(engine, frame, target)
     elif target.form == "delta":
@@ -77,7 +80,8 @@ def write(engine: Engine, frame: Frame, target: Target) -> bool:
             frame = engine.copy_rows(frame)
             engine = engine.on_local_cluster()
         if target.mode == "overwrite" and directory.is_file():
-            frame = _remove_file(engine, frame, directory)
+            _replace_file(engine, frame, output, directory)
+            return True
         directory.parent.mkdir(parents=True, exist_ok=True)
         engine.cluster.env([directory.parent])
         output["prepared"] = str(directory)
@@ -105,13 +109,14 @@ def _is_taken(engine: Engine, target: Target) -> bool:
     return True
 
 
-def _remove_file(engine: Engine, frame: Frame, file: Path) -> Frame:
-    """Makes room for a directory once the rows are stored, because their query may fail or read the file."""
+def _replace_file(engine: Engine, frame: Frame, output: dict[str, Any], file: Path) -> None:
+    """Exchanges a data file for a finished directory. The engine needs a directory for its lock."""
     if file.stat().st_size and not _DATA_FILE.fullmatch(file.name):
         raise AnalysisError(f"Cannot overwrite {file}, which is not a data file. Remove it, or choose another path.")
-    stored = engine.checkpoint(frame)
-    file.unlink(missing_ok=True)
-    return stored
+    with tempfile.TemporaryDirectory(dir=session().scratch()) as scratch:
+        staged = Path(scratch, "output")
+        engine.write(select_rows(frame), frame, output | {"prepared": str(staged)})
+        commit_directory(staged, file, "overwrite")
 
 
 def report_local_times(engine: Engine, frame: Frame) -> None:
@@ -172,6 +177,17 @@ def _is_widened(kind: t.DataType, *, is_column: bool = True) -> bool:
         case t.StructType():
             return any(_is_widened(field.dataType, is_column=False) for field in kind)
     return isinstance(kind, t.TimestampType | t.TimestampNTZType)
+
+
+def _check_partitions(engine: Engine, frame: Frame, target: Target) -> None:
+    """Rejects the partition columns that Spark rejects."""
+    keys = [frame.column(name) for name in target.partition_by]
+    if keys and all(column in keys for column in frame.columns):
+        raise AnalysisError("Cannot partition by all columns. Leave one out.", "ALL_PARTITION_COLUMNS_NOT_ALLOWED")
+    for key, kind in zip(keys, engine.types(frame, keys), strict=True):
+        if isinstance(kind, t.ArrayType | t.MapType | t.StructType):
+            message = f"Cannot partition by `{key.name}` of the type {kind.simpleString()}. Cast it to a string."
+            raise AnalysisError(message, "INVALID_PARTITION_COLUMN_DATA_TYPE")
 
 
 def _format_partitions(engine: Engine, frame: Frame, target: Target) -> Frame:
