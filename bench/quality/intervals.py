@@ -4,7 +4,8 @@
     python bench/quality/intervals.py PROGRAM [--tables A,B] [--data DIR]
 
 All systems train 100 boosted trees on the same rows, and calibrate on the same held-out rows.
-The list includes held-out tables, so do not choose settings with it.
+The list includes held-out tables, so do not choose settings with it. Tables that are split by time or by group run only
+if --tables names them, because no method guarantees its coverage there.
 """
 
 import argparse
@@ -20,7 +21,7 @@ from mapie.conformity_scores import ResidualNormalisedScore
 from mapie.regression import ConformalizedQuantileRegressor, SplitConformalRegressor
 from splits import Floats, Split, load_split
 from systems import Sheaf
-from tables import SECOND_SET, TABLES
+from tables import INDEPENDENT, SECOND_SET, TABLES
 
 LEVEL = 0.9
 MIN_TEST_ROWS = 2000
@@ -96,7 +97,7 @@ def measure(bounds: Floats, labels: Floats) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=Path, help="Sheaf's executable")
-    names = [name for name, table in TABLES.items() if table.task == "regression" and name not in SECOND_SET]
+    names = [name for name, table in INDEPENDENT.items() if table.task == "regression" and name not in SECOND_SET]
     parser.add_argument("--tables", default=",".join(names))
     parser.add_argument("--data", type=Path, default=Path(__file__).with_name(".work"), help="the download directory")
     arguments = parser.parse_args()

@@ -1,12 +1,13 @@
 """Times a MERGE into a Delta table with Sheaf and with deltalake, and checks that both leave the same rows.
 
-    python merge.py PROGRAM [--files 1000] [--file-rows 10000] [--source-rows 100] [--rounds 3]
+    python merge.py PROGRAM [--files 1000] [--file-rows 10000 1000] [--source-rows 100] [--rounds 3]
 
 Nine tenths of the source's rows update random rows, and the others are new. Sheaf's time includes the start of its
 embedded cluster. That of deltalake excludes the start of Python and the imports.
 """
 
 import argparse
+import importlib.metadata
 import os
 import shutil
 import statistics
@@ -18,6 +19,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from deltalake import DeltaTable, convert_to_deltalake
 from processes import CORES, RunError, Usage, read_tree_usage, run
+from report import format_table
 
 STATEMENT = "MERGE INTO t USING s ON t.id = s.id WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
 
@@ -53,28 +55,36 @@ def merge(system: str, folder: Path, program: str) -> Usage:
     return read_tree_usage() - start
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("program")
-    for flag, default in {"--files": 1000, "--file-rows": 10_000, "--source-rows": 100, "--rounds": 3}.items():
-        parser.add_argument(flag, type=int, default=default)
-    args = parser.parse_args()
+def compare(args: argparse.Namespace, file_rows: int) -> list[str]:
+    """Returns the row of the results for files of one size."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        create_tables(folder, args.files, args.file_rows, args.source_rows)
+        create_tables(folder, args.files, file_rows, args.source_rows)
         rounds: dict[str, list[Usage]] = {"sheaf": [], "deltalake": []}
         for system in list(rounds) * args.rounds:
             rounds[system].append(merge(system, folder, args.program))
         ours, theirs = (DeltaTable(folder / system).to_pyarrow_table().sort_by("id") for system in rounds)
         if not ours.equals(theirs):
             raise RunError("Sheaf and deltalake have left different rows")
+        commits = [(folder / system / f"_delta_log/{1:020}.json").read_text() for system in rounds]
 
-        print("| System | CPU seconds | Seconds | Rewritten files |\n|---|---|---|---|")
-        for system, usages in rounds.items():
-            cpu_s = statistics.median(usage.cpu_s for usage in usages)
-            wall_s = statistics.median(usage.wall_s for usage in usages)
-            removed = (folder / system / f"_delta_log/{1:020}.json").read_text().count('{"remove":')
-            print(f"| {system} | {cpu_s:.2f} | {wall_s:.2f} | {removed} |")
+    row = [f"{file_rows:,}", " : ".join(str(commit.count('{"remove":')) for commit in commits)]
+    for measure in ("cpu_s", "wall_s"):
+        own, peer = (statistics.median(getattr(usage, measure) for usage in usages) for usages in rounds.values())
+        row.append(f"{own / peer:.2f} ({own:.2f} : {peer:.2f})")
+    return [*row, str(args.rounds)]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program")
+    parser.add_argument("--file-rows", type=int, nargs="+", default=[10_000, 1000])
+    for flag, default in {"--files": 1000, "--source-rows": 100, "--rounds": 3}.items():
+        parser.add_argument(flag, type=int, default=default)
+    args = parser.parse_args()
+    files = f"Rewritten files, Sheaf : deltalake {importlib.metadata.version('deltalake')}"
+    header = ["Rows per file", files, "CPU ratio (seconds)", "Wall ratio (seconds)", "Rounds"]
+    print(format_table(header, [compare(args, file_rows) for file_rows in args.file_rows]))
 
 
 if __name__ == "__main__":
