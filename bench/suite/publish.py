@@ -75,7 +75,7 @@ def render_training(path: Path, build: str) -> Figures:
     bars = [Bar(f"Training, mean of {len(names)} workloads", "single-machine libraries", mean, conditions)]
     for title, outcomes in {
         "A PySpark program: join, encode and train": spark["pyspark"],
-        "Boosting with the same number of trees": libraries["boosting"],
+        "Boosting, 100 trees on a million rows": libraries["boosting"],
         "Batch prediction": libraries["predict"],
     }.items():
         ratio, peer = compare_cpu(outcomes)
@@ -85,11 +85,9 @@ def render_training(path: Path, build: str) -> Figures:
 
 def render_torch(path: Path, build: str) -> Figures:
     results = load_successful(path)
-    outcomes = results.workloads["torch-cnn"]
-    ratio, peer = compare_cpu(outcomes)
-    per_epoch = outcomes[SHEAF].median().epoch_cpu_s / outcomes[peer].median().epoch_cpu_s
-    against = f"{report.format_system(peer)}; {per_epoch:.2f}× per epoch"
-    bar = Bar("Training a PyTorch CNN", against, ratio, describe_conditions(build, results))
+    mean = statistics.geometric_mean(compare_cpu(outcomes)[0] for outcomes in results.workloads.values())
+    title = f"Training PyTorch modules, mean of {len(results.workloads)} workloads"
+    bar = Bar(title, report.format_system(report.DDP), mean, describe_conditions(build, results))
     return Figures(f"{report.render_setup(results)}\n\n{report.render_torch(results)}", [bar])
 
 

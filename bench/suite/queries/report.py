@@ -7,6 +7,7 @@ from results import BASELINE, SHEAF, Outcome, Results
 
 from queries.workloads import WORKLOADS
 
+NAMES = {"duckdb": "DuckDB", "datafusion": "DataFusion", "spark": "Spark", "spark-3": "Spark"}
 COMPARISONS = {
     "Against the faster of DuckDB and polars": (SHEAF, ["duckdb", "polars"]),
     "Against plain DataFusion": (SHEAF, ["datafusion"]),
@@ -38,7 +39,7 @@ def render_comparison(results: Results, title: str, system: str, peers: list[str
         ratios, best = zip(*compute_ratios(selected), strict=True)
         medians = compute_medians(selected)
         times = f"{medians[SHEAF].cpu_s:.2f} : {medians[best[0]].cpu_s:.2f}"
-        rows.append([label, *(f"{ratio:.2f}" for ratio in ratios), best[0], times])
+        rows.append([label, *(f"{ratio:.2f}" for ratio in ratios), NAMES.get(best[0], best[0]), times])
         all_ratios.append(ratios)
     if not all_ratios:
         return ""
