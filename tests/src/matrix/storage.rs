@@ -5,9 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::{Array as _, ArrayRef, DictionaryArray, Int32Array, RecordBatch, StringArray};
+use arrow::array::{ArrayRef, Int32Array, RecordBatch};
 use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use sheaf_errors::DiagnosticCode;
 
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline, shards_per_worker};
@@ -61,16 +60,16 @@ pub fn spill_disk_full(config: &ScenarioConfig) -> ScenarioMeasurements {
     ]
 }
 
-/// The size of each string in the poisoned row group.
-const POISON_STRING_BYTES: usize = 128 << 10;
+/// The size of the poisoned row's string. It is just below the limit of `repeat`, which would return an error instead.
+const POISON_STRING_BYTES: i32 = 1023 << 20;
 
-/// The number of rows in the poisoned row group. They take 1 GiB when decoded, but their strings are stored only once.
+/// The number of rows in each file of the poison job.
 const POISON_ROWS: usize = 8192;
 
-/// The virtual memory limit of a worker. It is enough for everything except the poisoned row group.
+/// The virtual memory limit of a worker. It is enough for everything except the poisoned row.
 const ADDRESS_SPACE: u64 = 1 << 30;
 
-/// Row 19: a poison shard. Its strings are so large when decoded that it crashes every worker that reads it.
+/// Row 19: a poison shard. One of its rows needs so much memory that it crashes every worker that reads it.
 pub fn poison_shard(config: &ScenarioConfig) -> ScenarioMeasurements {
     let workload = TrainingWorkload { iterations: config.pick(30, 400), ..TrainingWorkload::default() };
     let baseline = workload.baseline(config);
@@ -110,37 +109,32 @@ pub fn poison_shard(config: &ScenarioConfig) -> ScenarioMeasurements {
     ]
 }
 
-/// The job that reads the poison shard. Each shard is one file with one row group. The query takes the length of
-/// `note`, which forces that column to be decoded.
+/// The job that reads the poison shard. Each shard is one file with one row group. The query builds a string of
+/// `letters` bytes for each row.
 const POISON_JOB: &str = "version: 1
 name: poison
 shard_rows: 8192
 tables: {rows: more/}
-prepare: SELECT id, amount, length(note) AS letters, label FROM rows
+prepare: SELECT id, amount, length(repeat('x', letters)) AS letters, label FROM rows
 columns: {target: label, key: id}
 split: {by: random, test: 0.2}
 train: {algorithm: logistic_regression, solver: lbfgs, l2: 0.01}
 publish: {model: poison}
 ";
 
-/// Writes three files and returns the name of the last one, in which every row refers to the same huge
-/// dictionary-encoded string.
+/// Writes three files and returns the name of the last one. Its last row alone exceeds the free address space, so
+/// reading the shard in smaller parts does not help.
 fn write_poison(folder: &Path) -> String {
     std::fs::create_dir_all(folder).unwrap();
     let mut rows = TestRowGenerator::new(7);
-    for (index, length) in [10, 20, POISON_STRING_BYTES].into_iter().enumerate() {
+    for (index, last) in [10, 20, POISON_STRING_BYTES].into_iter().enumerate() {
         let batch = rows.batch(POISON_ROWS);
-        let keys = Int32Array::from(vec![0; POISON_ROWS]);
-        let values = Arc::new(StringArray::from(vec!["x".repeat(length)]));
-        let note: ArrayRef = Arc::new(DictionaryArray::new(keys, values));
-        assert_eq!(note.len(), batch.num_rows());
+        let letters: ArrayRef = Arc::new(Int32Array::from_iter_values(std::iter::repeat_n(1, POISON_ROWS - 1).chain([last])));
         let column = |name: &str| Arc::clone(batch.column_by_name(name).unwrap());
-        let columns = [("id", column("id")), ("amount", column("amount")), ("note", note), ("label", column("label"))];
+        let columns = [("id", column("id")), ("amount", column("amount")), ("letters", letters), ("label", column("label"))];
         let batch = RecordBatch::try_from_iter(columns).unwrap();
         let file = File::create(folder.join(format!("part-{index}.parquet"))).unwrap();
-        // Without the Arrow schema, readers decode the column as plain strings instead of a dictionary.
-        let options = ArrowWriterOptions::new().with_skip_arrow_metadata(true);
-        let mut writer = ArrowWriter::try_new_with_options(file, batch.schema(), options).unwrap();
+        let mut writer = ArrowWriter::try_new(file, batch.schema(), None).unwrap();
         writer.write(&batch).unwrap();
         writer.close().unwrap();
     }
