@@ -83,6 +83,9 @@ class CheckCase(Case):
         estimator = getattr(estimators, name)()
         if "trees" in estimator.get_params():
             estimator.set_params(trees=10)
+        if name.startswith("GradientBoosting"):
+            # This selects the fixed defaults. The adaptive ones scale their penalties by the mean weight.
+            estimator.set_params(learning_rate=0.1)
         if "trials" in estimator.get_params():
             estimator.set_params(trials=1, algorithms=["linear"], stack=False)
         results, passed, failed = {}, 0, {}
