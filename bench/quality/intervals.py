@@ -4,8 +4,8 @@
     python bench/quality/intervals.py PROGRAM [--tables A,B] [--data DIR]
 
 All systems train 100 boosted trees on the same rows, and calibrate on the same held-out rows.
-The list includes held-out tables, so do not choose settings with it. Tables that are split by time or by group run only
-if --tables names them, because no method guarantees its coverage there.
+The list includes held-out tables, so do not choose settings with it. Tables with related rows run only if --tables
+names them. Most are split by time or by group, where no method guarantees its coverage.
 """
 
 import argparse
