@@ -5,8 +5,8 @@
 //! one.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, Once, PoisonError};
 
 use rayon::prelude::*;
 use sheaf_errors::ExecutionError;
@@ -19,21 +19,22 @@ pub(crate) struct AccumulatorMemory<'a> {
     budget: &'a MemoryBudget,
     /// The approximate size of one accumulator, in bytes.
     bytes: u64,
-    /// Whether a thread has been admitted.
-    has_admitted: AtomicBool,
+    /// The first thread's reservation. The others wait for it, or one of them could take the memory meant for it.
+    first_admission: Once,
 }
 
 impl<'a> AccumulatorMemory<'a> {
     /// Creates an allocator for accumulators of `bytes` bytes each.
     pub fn new(budget: &'a MemoryBudget, bytes: u64) -> Self {
-        Self { budget, bytes, has_admitted: AtomicBool::new(false) }
+        Self { budget, bytes, first_admission: Once::new() }
     }
 
     /// Reserves memory for a thread's first accumulator. This always succeeds for the first thread, and for the others
     /// only if it fits.
     pub fn admit_thread(&self) -> Option<MemoryGrant> {
-        let is_first = !self.has_admitted.swap(true, Ordering::Relaxed);
-        if is_first || self.bytes == 0 { Some(self.reserve()) } else { self.budget.try_reserve_working(self.bytes) }
+        let mut first_grant = None;
+        self.first_admission.call_once(|| first_grant = Some(self.reserve()));
+        first_grant.or_else(|| if self.bytes == 0 { Some(self.reserve()) } else { self.budget.try_reserve_working(self.bytes) })
     }
 
     /// Reserves memory for an accumulator, even if that exceeds the budget.
@@ -178,5 +179,18 @@ mod tests {
         assert!(measure_peak_concurrency(0, 1 << 20) <= 1, "one thread runs even without a budget");
         // Small accumulators have the size 0 and are not limited.
         assert!(measure_peak_concurrency(0, 0) <= 8);
+    }
+
+    #[test]
+    fn threads_that_start_together_do_not_both_take_the_only_accumulator() {
+        let budgets: Vec<_> = (0..100_000).map(|_| MemoryBudget::new(100)).collect();
+        let steps: Vec<_> = budgets.iter().map(|budget| AccumulatorMemory::new(budget, 100)).collect();
+        // A rejection is quicker than an admission, so the thread that is behind keeps catching up with the other.
+        let enter_every_step = || steps.iter().filter_map(AccumulatorMemory::admit_thread).collect::<Vec<_>>();
+        let (left, right) = std::thread::scope(|scope| {
+            let other = scope.spawn(enter_every_step);
+            (enter_every_step(), other.join().unwrap())
+        });
+        assert_eq!(left.len() + right.len(), steps.len());
     }
 }
