@@ -34,7 +34,7 @@ PACKAGES = {
     # Large reference implementations, which only the full tier needs. Spark also needs Java.
     "spark": (
         "pyspark implicit pyarrow pandas polars scikit-learn statsmodels clarabel networkx gensim duckdb "
-        "grpcio-status zstandard"
+        "grpcio-status zstandard onnxruntime"
     ),
     # The tests of the web UI, which also need Chromium.
     "browser": "playwright jsonschema pandas pyarrow",
