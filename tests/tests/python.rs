@@ -642,19 +642,25 @@ fn databases_are_extracted_exactly_and_once() {
 #[test]
 #[ignore = "full tier"]
 fn the_full_tier_cases_of_the_other_modules() {
+    let mut failed = Vec::new();
     for path in
         list_directories().iter().flat_map(|directory| std::fs::read_dir(directory).unwrap()).map(|entry| entry.unwrap().path())
     {
         let module = path.file_stem().unwrap().to_str().unwrap();
         if module.starts_with("test_") && std::fs::read_to_string(&path).unwrap().contains("_in_full_tier(") {
             let arguments = [module, "--full-tier"];
-            match module {
+            // A failure must not keep the remaining modules from running.
+            let outcome = std::panic::catch_unwind(|| match module {
                 "test_pyspark_delta" | "test_pyspark_libraries" => run_with(notebook_python(), &arguments),
                 _ if module.starts_with("test_pyspark") => run_with(connect_python(), &arguments),
                 _ => run_in_fork(&arguments),
+            });
+            if outcome.is_err() {
+                failed.push(module.to_owned());
             }
         }
     }
+    assert!(failed.is_empty(), "these modules failed: {failed:?}");
 }
 
 #[test]
