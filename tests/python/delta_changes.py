@@ -150,7 +150,9 @@ class RandomChanges:
         self.case.assertEqual(read_rows(self.table), expected, [change.job for change in changes])
 
     def list_commits(self):
-        return [action["appId"].removeprefix("sheaf-") for action in self.case.actions(self.name, "txn")]
+        writers = [action["appId"].removeprefix("sheaf-") for action in self.case.actions(self.name, "txn")]
+        # The commit of a `VACUUM` has a second action, with the time up to which it deletes files.
+        return [writer for writer in writers if writer != "vacuum"]
 
     def check_history(self):
         for version in range(3, DeltaTable(self.table).version() + 1):

@@ -553,6 +553,8 @@ class Faults(DeltaCase):
             script += "(delta.deletedFileRetentionDuration = '0 days'); VACUUM t"
             cluster.run(f'sql "{script}" --table=t=s3://lake/{changes.name}')
         peer = DeltaTable(changes.table)
-        self.assertEqual((peer.version(), read_rows(changes.table)), (version + 2, rows))
+        self.assertEqual((peer.version(), read_rows(changes.table)), (version + 3, rows))
+        operations = [commit["operation"] for commit in peer.history(3)]
+        self.assertEqual(operations, ["VACUUM START", "SET TBLPROPERTIES", "RESTORE"])
         self.assertEqual(len(list(changes.table.rglob("part-*.parquet"))), len(peer.file_uris()))
         self.assertEqual(bucket.lost_replies, len(changes.list_commits()))
