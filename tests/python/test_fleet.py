@@ -85,11 +85,11 @@ class FleetTest(ElasticCase):
             (cluster.root / "hold").write_text("task 0")
             job = cluster.submit("query.yaml")
             cluster.wait_until((cluster.root / "hold.reached").exists, "a query task")
-            (cluster.root / "broken").touch()
+            (self.directory / "broken").touch()
             os.kill(cluster.list_launched()[0], signal.SIGKILL)
             cluster.wait_until(lambda: "`workers.setup` failed" in str(cluster.show(job)["waiting"]), "the reason")
-            for name in ("hold", "broken"):
-                (cluster.root / name).unlink()
+            (cluster.root / "hold").unlink()
+            (self.directory / "broken").unlink()
             cluster.finish(job)
 
     def test_a_crash_loop_backs_off_and_is_reported_in_full_tier(self):
