@@ -45,8 +45,8 @@ class AggregationTest(QueryCase):
         cls.create_table("small", draw_columns(3000), row_group_size=500)
         cls.create_table("large", draw_columns(400_000))
 
-    def assert_spilling_changes_nothing(self, calls, keys, rows=400_000):
-        sql = select(calls, f"large WHERE id < {rows}", keys) + (f" ORDER BY {keys}" if keys else "")
+    def assert_spilling_changes_nothing(self, calls, keys, table="large"):
+        sql = select(calls, table, keys) + (f" ORDER BY {keys}" if keys else "")
         stages = self.analyze(sql, SMALL_MEMORY)
         self.assertGreater(total(stages, "spilled_bytes"), 0, sql)
         self.assertLessEqual(max(stage["peak_memory_bytes"] for stage in stages), 32 << 20, sql)
@@ -150,15 +150,17 @@ class AggregationTest(QueryCase):
     def test_large_group_spills(self):
         calls = """count(DISTINCT repeat('/path', 800) || even), median(x), quantile_cont(x, 0.9), mode(n),
             kendall(x, n), avg(x)"""
-        self.assert_spilling_changes_nothing(calls, "hot", rows=8000)
+        self.assert_spilling_changes_nothing(calls, "hot", "large WHERE id < 8000")
 
     def test_spilling_changes_no_bits_in_full_tier(self):
         self.assert_spilling_changes_nothing(f"{SUMS}, stddev(y)", "id")
         self.assert_spilling_changes_nothing("median(x), count(DISTINCT word), sum(DISTINCT n), sum(y)", "even")
-        self.assert_spilling_changes_nothing(COLLECTED, "hot")
+        # The hot group of `large` would fit in memory.
+        self.create_table("huge", draw_columns(1_200_000))
+        self.assert_spilling_changes_nothing(COLLECTED, "hot", "huge")
         others = """percentile(x, [0.9, 0, 0.5], hot + 1), percentile_approx(n, 0.2), skewness(DISTINCT n),
             spearman(x, n), median(CAST(x AS DECIMAL(9, 3))), anova(word, x), chi_squared(word, hot), ks(id % 2, x)"""
-        self.assert_spilling_changes_nothing(others, "", rows=150_000)
+        self.assert_spilling_changes_nothing(others, "", "large WHERE id < 150000")
 
     def test_list_that_cannot_fit_is_named_in_full_tier(self):
         with self.assertRaisesRegex(AssertionError, "the result of .*collect_list.* does not fit"):
