@@ -23,7 +23,7 @@ from pathlib import Path
 
 CARGO_TEST = ["cargo", "test", "--workspace", "--locked"]
 # The commit of the release from which the tests upgrade a cluster.
-PREVIOUS_RELEASE = "2607d003"
+PREVIOUS_RELEASE = "2326abd0"
 DOCTESTS = "doctests"
 # Every process of a check inherits this variable, by which it is found even after the check was killed.
 PROCESS_MARKER = "RELEASE_CHECK_DIRECTORY"

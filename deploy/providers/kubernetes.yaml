@@ -6,6 +6,6 @@ coordinators: {count: 3}
 workers: {max: 20, threads: 4, memory: 8GiB, boot_time: 15s}
 kubernetes:
   namespace: sheaf
-  image: registry.example.net/sheaf:0.5.0
+  image: registry.example.net/sheaf:0.6.0
   container:
     envFrom: [{secretRef: {name: sheaf-stores}}]

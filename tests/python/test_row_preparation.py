@@ -12,7 +12,7 @@ import pyarrow.parquet as pq
 from program import Case
 
 # If one of these hashes changes, the numeric version must change too.
-NUMERIC_VERSION = 13
+NUMERIC_VERSION = 14
 HASHES = {
     "linear_regression": {
         "flat_parquet": "9cbcc401e694ddd9aa07610cf32ee57380b644739d003d08f42f686fbc5ac70b",

@@ -4,7 +4,7 @@
 ///
 /// It is incremented, with a changelog entry, whenever the same job may no longer produce a bit-for-bit identical
 /// result.
-pub const NUMERIC_VERSION: u32 = 13;
+pub const NUMERIC_VERSION: u32 = 14;
 
 /// Describes what changed in each numeric version, starting with version 1.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
@@ -38,4 +38,5 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
      and without a key their rows are identified by content; some comparisons of decimals with literals were wrong before, \
      and so was a CASE or UNION of integers and fractions; forecasts have new features, a calendar and rolling origins; \
      intervals follow the target transform; `torch` and `keras` shuffle shards and keep blocks whole",
+    "trees store their categorical splits compactly, and forecasts count a recurring event once",
 ];

@@ -13,14 +13,14 @@ use tonic::metadata::MetadataMap;
 
 /// The version of the worker protocol: `workers.proto`, and the stage specifications and partial results that it
 /// carries. Increase it when they change.
-const PROTOCOL_VERSION: u32 = 6;
+const PROTOCOL_VERSION: u32 = 7;
 
 /// The oldest protocol version that this build still works with. Raise it after a change that older builds cannot ignore.
-const MIN_PROTOCOL_VERSION: u32 = 6;
+const MIN_PROTOCOL_VERSION: u32 = 7;
 
 /// The version of serialized query plans. Increase it when the encoding or the meaning of an operator or SQL function
 /// changes, which includes every upgrade of DataFusion or Ballista.
-const QUERY_PLAN_FORMAT: u32 = 3;
+const QUERY_PLAN_FORMAT: u32 = 4;
 
 /// The gRPC metadata key that holds [`BuildVersions`] as JSON.
 const VERSIONS_KEY: &str = "sheaf-versions-bin";
