@@ -31,6 +31,32 @@ TRAINING = {"columns": {"target": "y"}, "split": {"test": 0.3}, "train": {"algor
 # The last row waits for the lock that `blocked_extraction` holds.
 GATED = "SELECT * FROM accounts WHERE CASE WHEN id = 300 THEN pg_advisory_lock_shared(1)::text = '' ELSE true END"
 
+# The macros of `warehouse_driver.c` for each connection.
+WAREHOUSES = {
+    "bigquery11": {"NAME": "ADBC BigQuery Driver - Go", "VERSION": "v1.11.0", "NO_EMPTY_SCHEMA": 1},
+    "bigquery12": {"NAME": "ADBC Driver Foundry Driver for BigQuery", "VERSION": "v1.12.0"},
+    "snowflake6": {"NAME": "ADBC Snowflake Driver - Go", "VERSION": "v1.6.0", "TEXT_ONLY": 1},
+    "snowflake11": {"NAME": "ADBC Snowflake Driver - Go", "VERSION": "v1.11.0", "TEXT_ONLY": 1, "KNOWS_PRECISION": 1},
+    "terse": {"NAME": "Terse Driver", "VERSION": "v3", "NO_EMPTY_SCHEMA": 1},
+}
+
+
+def compile_warehouse(name, duckdb):
+    """Returns the connection of a stand-in for a warehouse."""
+    library = Path(f"lib{name}.so").resolve()
+    macros = {
+        "NO_EMPTY_SCHEMA": 0,
+        "TEXT_ONLY": 0,
+        "KNOWS_PRECISION": 0,
+        "MARKER": f"{library}.ran",
+        **WAREHOUSES[name],
+    }
+    definitions = [f"-D{key}={json.dumps(value)}" for key, value in macros.items()]
+    source = Path(__file__).with_name("warehouse_driver.c")
+    linking = [duckdb, f"-Wl,-rpath,{duckdb.parent}", "-o", library]
+    subprocess.run(["cc", "-shared", "-fPIC", *definitions, source, *linking], check=True)
+    return {"name": name, "driver": str(library), "options": {"path": ":memory:"}}
+
 
 def write_sqlite(file, script):
     with contextlib.closing(sqlite3.connect(file)) as database:
@@ -78,6 +104,7 @@ class DatabaseCase(unittest.TestCase):
             {"name": "pg", "driver": "pg", "uri": uri},
             {"name": "file", "driver": "file", "uri": str(cls.file)},
             {"name": "other", "driver": "duck", "options": {"path": ":memory:"}},
+            *(compile_warehouse(name, library) for name in WAREHOUSES),
         ]
         variables = {"SHEAF_CONNECTIONS": json.dumps(connections), "SHEAF_WORKER_PYTHON": sys.executable}
         variables |= {"ADBC_DRIVER_PATH": str(cls.folder), "SHEAF_CONFIG_DIR": str(cls.folder / "config")}

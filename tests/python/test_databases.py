@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest import mock
 
 import pyarrow as pa
-from database_case import DatabaseCase, write_sqlite
+from database_case import WAREHOUSES, DatabaseCase, write_sqlite
 from postgresql_server import PASSWORD
 
 import sheaf
@@ -129,6 +129,55 @@ class Databases(DatabaseCase):
         self.assertEqual(self.read("crm", "SELECT id % $n FROM accounts GROUP BY id % $n", options).num_rows, 3)
         rows = self.read("crm", "SELECT round(2.00 * $v) AS a$b, $zip AS zip", "--set v=1.25 --set zip=01067")
         self.assertEqual(rows.to_pylist(), [{"a$b": 3, "zip": "01067"}])
+
+    def test_a_padded_parameter_matches_as_a_literal_does(self):
+        for condition in [
+            "'ab'::char(5) = {}",
+            "'ab'::text = {}",
+            "'ab  '::varchar = {}",
+            "ARRAY['ab  '] @> ARRAY[{}]",
+        ]:
+            [(expected,)] = self.execute("SELECT " + condition.format("'ab  '"))
+            rows = self.read("crm", f"SELECT {condition.format('$code')} AS found", "--set 'code=ab  '")
+            self.assertEqual(rows.to_pylist(), [{"found": expected}], condition)
+
+    def test_jobs_read_a_driver_that_omits_the_columns_of_an_empty_result(self):
+        query = "SELECT i AS x, 2 * i AS y FROM range(50) t(i)"
+        for connection in ["bigquery11", "terse"]:
+            job = self.write_job(connection, connection=connection, query=query)
+            self.cluster.run(f"submit {job}")
+            driver = WAREHOUSES[connection]
+            self.assert_rejected(connection, f"{query} WHERE i < 0", "no rows", driver["NAME"], driver["VERSION"])
+        empty = self.read("bigquery12", f"{query} WHERE i < 0")
+        self.assertEqual((empty.column_names, empty.num_rows), (["x", "y"], 0))
+
+    def test_times_and_datetimes_of_other_drivers(self):
+        query = "SELECT TIME '10:20:30' AS t, TIMESTAMP '9999-12-31' AS datetime, '2026-03-01'::TIMESTAMP_S AS s"
+        expected = {"t": "10:20:30", "datetime": datetime(9999, 12, 31), "s": datetime(2026, 3, 1)}
+        for connection in ["bigquery11", "other"]:
+            self.assertEqual(self.read(connection, query).to_pylist(), [expected])
+
+    def test_a_broken_download_from_bigquery_is_repeated(self):
+        for connection, batches in [("bigquery11", 2), ("bigquery12", 0)]:
+            rows = self.read(connection, f"SELECT /* break after {batches} once */ i FROM range(9000) t(i)")
+            self.assertEqual(sorted(rows["i"].to_pylist()), list(range(9000)))
+
+    def test_a_large_result_from_bigquery_with_parameters(self):
+        self.assertEqual(
+            self.read("bigquery11", "SELECT i FROM range(9000) t(i) WHERE i >= $n", "--set n=1").num_rows, 8999
+        )
+
+    def test_snowflake_takes_dates_and_changes_no_timestamp(self):
+        options = "--set day=2026-03-01 --set at=2026-03-01T02:00:00+02:00"
+        rows = self.read("snowflake11", "SELECT $day AS day, $at AS at", options)
+        self.assertEqual(rows.to_pylist(), [{"day": date(2026, 3, 1), "at": "2026-03-01T00:00:00+00:00"}])
+
+        query = "SELECT CAST('{}' AS TIMESTAMP({})) AS valid_to"
+        self.assertEqual(self.read("snowflake11", query.format("2026-03-01", 9)).num_rows, 1)
+        self.assert_rejected("snowflake11", query.format("9999-12-31", 9), "9999-12-31")
+        self.assert_rejected("snowflake6", query.format("9999-12-31", 9), "`valid_to`", "Snowflake", "v1.6.0")
+        rows = self.read("snowflake6", query.format("9999-12-31", 6))
+        self.assertEqual(rows.to_pylist(), [{"valid_to": datetime(9999, 12, 31)}])
 
     def test_queries_only_read(self):
         self.assertIn("can only be read", self.cluster.run("sql 'DROP TABLE IF EXISTS crm.public.accounts'", 2).stderr)

@@ -86,6 +86,9 @@ class Databases(DatabaseCase):
     def test_retries_are_limited(self):
         self.assert_rejected("crm", "SELECT pg_terminate_backend(pg_backend_pid())", "terminating connection")
 
+    def test_a_download_that_always_breaks_is_an_error(self):
+        self.assert_rejected("bigquery11", "SELECT /* break after 1 */ * FROM range(9000)", "2048 of 9000", "v1.11.0")
+
     def test_a_kept_extract_stays_in_its_namespace(self):
         for name in ("red", "blue"):
             self.cluster.run(f"namespaces create {name} --allow {self.folder}")

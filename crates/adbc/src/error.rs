@@ -9,6 +9,11 @@ pub enum ExtractError {
     /// A column cannot be read exactly.
     #[error("column `{name}` has {problem}; convert it or leave it out in `query`, for example with CAST(… AS {cast})")]
     Column { name: String, problem: String, cast: &'static str },
+    /// A download ended early, without an error from the driver.
+    #[error(
+        "{driver} delivered {received} of {expected} rows, and reported no error; check the network, and run the query again"
+    )]
+    Incomplete { driver: String, received: u64, expected: u64 },
     #[error("{}", .0.message)]
     Driver(#[from] adbc_core::error::Error),
     #[error(transparent)]

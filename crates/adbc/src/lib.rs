@@ -3,11 +3,13 @@
 //! Every value arrives exactly, or the query fails with the name of its column. [`sheaf_formats::database::process`] starts
 //! the subprocess and defines its messages.
 
+mod bigquery;
 mod driver;
 mod error;
 mod generic;
 mod postgresql;
 mod session;
+mod snowflake;
 mod sqlite;
 mod statement;
 mod values;
@@ -39,11 +41,17 @@ fn extract(request: &DriverRequest) -> Result<ExtractContent, DriverFailure> {
     let outcome = match session.kind {
         DriverKind::Postgresql => postgresql::extract(&mut session, request),
         DriverKind::Sqlite => sqlite::extract(&mut session, request),
+        DriverKind::BigQuery => bigquery::extract(&mut session, request),
+        DriverKind::Snowflake => snowflake::extract(&mut session, request),
         DriverKind::Other => generic::extract(&mut session, request),
     };
     outcome.map_err(|error| {
         // An error in a stream of rows has no status, so only another statement shows whether the connection was lost.
-        let is_lost = matches!(error, ExtractError::Driver(_) | ExtractError::Arrow(_)) && !session.is_connected();
+        let is_lost = match error {
+            ExtractError::Incomplete { .. } => true,
+            ExtractError::Driver(_) | ExtractError::Arrow(_) => !session.is_connected(),
+            _ => false,
+        };
         DriverFailure { kind: if is_lost { FailureKind::Interrupted } else { FailureKind::Rejected }, message: error.to_string() }
     })
 }

@@ -25,10 +25,16 @@ const DEFAULT_SCALE: i8 = 18;
 
 /// Extracts the rows of a request. The transaction is never committed.
 pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result<ExtractContent, ExtractError> {
+    // `varchar` is not accepted wherever `text` is, as in `tags @> ARRAY[$tag]`. A failed statement would end the transaction.
+    let (mut sql, values) = render(&request.query, read_setting);
+    let (padded_sql, _) = render(&request.query, read_padded_setting);
+    if padded_sql != sql && session.describe(&padded_sql, Vec::new()).is_ok() {
+        sql = padded_sql;
+    }
+
     for setup in ["BEGIN READ ONLY", "SET LOCAL TIME ZONE 'UTC'", "SET LOCAL client_encoding = 'UTF8'"] {
         session.create_statement(setup, Vec::new())?.execute_update()?;
     }
-    let (sql, values) = render(&request.query, read_setting);
     for (index, value) in values.into_iter().enumerate() {
         session.fetch_text(&format!("SELECT set_config('sheaf.p{index}', $1, true)"), vec![to_text_array(value)?])?;
     }
@@ -78,6 +84,13 @@ fn read_setting(index: usize, value: &JobParam) -> String {
         JobParam::Text(_) => "text",
     };
     format!("(current_setting('sheaf.p{index}')::{type_name})")
+}
+
+/// Like [`read_setting`], but a string with trailing spaces is `varchar`. As for a literal, a comparison with `char(n)` then
+/// ignores them.
+fn read_padded_setting(index: usize, value: &JobParam) -> String {
+    let setting = read_setting(index, value);
+    if matches!(value, JobParam::Text(text) if text.ends_with(' ')) { format!("({setting}::varchar)") } else { setting }
 }
 
 /// Returns a column's type in the extract, and the cast that the server applies first.

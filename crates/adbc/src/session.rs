@@ -7,11 +7,15 @@ use adbc_core::options::{InfoCode, OptionDatabase, OptionValue};
 use adbc_core::{Connection as _, Database as _, Driver as _, Statement as _};
 use adbc_driver_manager::{ManagedConnection, ManagedDriver, ManagedStatement};
 use arrow::array::{ArrayRef, AsArray as _, RecordBatch, RecordBatchReader};
+use arrow::datatypes::{Fields, UInt32Type};
 use serde::Deserialize;
 use sheaf_storage::connections::ConnectionConfig;
 
 use crate::driver;
 use crate::error::ExtractError;
+
+/// The option of Snowflake's driver for timestamps that do not fit in 64 bits of nanoseconds. By default, they wrap around.
+pub const SNOWFLAKE_PRECISION_OPTION: &str = "adbc.snowflake.sql.client_option.max_timestamp_precision";
 
 /// The keys of a database's connection, besides those that every connection has.
 #[derive(Deserialize)]
@@ -27,6 +31,8 @@ struct DatabaseSettings {
 pub enum DriverKind {
     Postgresql,
     Sqlite,
+    BigQuery,
+    Snowflake,
     Other,
 }
 
@@ -34,6 +40,8 @@ pub enum DriverKind {
 pub struct DatabaseSession {
     connection: ManagedConnection,
     pub kind: DriverKind,
+    /// The driver's name and version, for messages.
+    pub driver: String,
 }
 
 /// The result of a statement.
@@ -41,6 +49,13 @@ pub struct ResultCursor {
     pub batches: Box<dyn RecordBatchReader + Send>,
     /// The statement must outlive its batches, so it is declared after them.
     _statement: ManagedStatement,
+}
+
+impl ResultCursor {
+    /// Starts a statement.
+    pub fn start(mut statement: ManagedStatement) -> Result<Self, ExtractError> {
+        Ok(Self { batches: statement.execute()?, _statement: statement })
+    }
 }
 
 impl DatabaseSession {
@@ -61,12 +76,19 @@ impl DatabaseSession {
 
         // A driver identifies itself only once it is connected, and connecting would create a missing SQLite file.
         let mut driver = driver::load(&connection.driver)?;
-        if connection.driver != "sqlite" {
-            let session = Self::connect(&mut driver, &options)?;
-            if session.kind != DriverKind::Sqlite {
-                return Ok(session);
-            }
+        let kind = match connection.driver.as_str() {
+            "sqlite" => DriverKind::Sqlite,
+            "snowflake" => DriverKind::Snowflake,
+            _ => match Self::connect(&mut driver, &options)? {
+                session if matches!(session.kind, DriverKind::Sqlite | DriverKind::Snowflake) => session.kind,
+                session => return Ok(session),
+            },
+        };
+        if kind == DriverKind::Snowflake {
+            options.entry(SNOWFLAKE_PRECISION_OPTION.to_owned()).or_insert_with(|| "nanoseconds_error_on_overflow".to_owned());
+            return Self::connect(&mut driver, &options);
         }
+
         options.entry("uri".to_owned()).and_modify(|uri| *uri = read_only_uri(uri));
         Self::connect(&mut driver, &options).map_err(|error| match error {
             // The driver reports a missing file as a lack of memory.
@@ -81,7 +103,17 @@ impl DatabaseSession {
     fn connect(driver: &mut ManagedDriver, options: &BTreeMap<String, String>) -> Result<Self, ExtractError> {
         let options = options.iter().map(|(name, value)| (OptionDatabase::from(name.as_str()), OptionValue::from(value.clone())));
         let connection = driver.new_database_with_opts(options)?.new_connection()?;
-        Ok(Self { kind: identify_driver(&connection)?, connection })
+        let name = read_driver_info(&connection, InfoCode::DriverName)?.unwrap_or_else(|| "the driver".to_owned());
+        let kind = match name.as_str() {
+            "ADBC PostgreSQL Driver" => DriverKind::Postgresql,
+            "ADBC SQLite Driver" => DriverKind::Sqlite,
+            // These have another name since their projects moved.
+            name if name.contains("BigQuery") => DriverKind::BigQuery,
+            name if name.contains("Snowflake") => DriverKind::Snowflake,
+            _ => DriverKind::Other,
+        };
+        let version = read_driver_info(&connection, InfoCode::DriverVersion)?.unwrap_or_else(|| "unknown".to_owned());
+        Ok(Self { connection, kind, driver: format!("{name} (version {version})") })
     }
 
     /// Returns whether the database still answers after a statement has failed.
@@ -92,7 +124,7 @@ impl DatabaseSession {
                 self.create_statement("ROLLBACK", Vec::new()).is_ok_and(|mut statement| statement.execute_update().is_ok())
             }
             DriverKind::Sqlite => true,
-            DriverKind::Other => self.fetch_text("SELECT 1", Vec::new()).is_ok(),
+            DriverKind::BigQuery | DriverKind::Snowflake | DriverKind::Other => self.fetch_text("SELECT 1", Vec::new()).is_ok(),
         }
     }
 
@@ -110,8 +142,23 @@ impl DatabaseSession {
 
     /// Starts a query.
     pub fn query(&mut self, sql: &str, values: Vec<ArrayRef>) -> Result<ResultCursor, ExtractError> {
-        let mut statement = self.create_statement(sql, values)?;
-        Ok(ResultCursor { batches: statement.execute()?, _statement: statement })
+        ResultCursor::start(self.create_statement(sql, values)?)
+    }
+
+    /// Returns the columns of a query without running it, or `None` if the driver cannot.
+    pub fn describe(&mut self, sql: &str, values: Vec<ArrayRef>) -> Result<Option<Fields>, ExtractError> {
+        match self.create_statement(sql, values)?.execute_schema() {
+            Err(error) if error.status == Status::NotImplemented => Ok(None),
+            schema => Ok(Some(schema?.fields).filter(|fields| !fields.is_empty())),
+        }
+    }
+
+    /// Returns the error for a query whose columns the driver does not reveal.
+    pub fn unknown_columns_error(&self) -> ExtractError {
+        ExtractError::Invalid(format!(
+            "the query returns no rows, and {} reports no columns for such a result; check the query, or upgrade the driver",
+            self.driver
+        ))
     }
 
     /// Runs a statement to its end, and returns the values of its text columns, row by row.
@@ -129,19 +176,19 @@ impl DatabaseSession {
     }
 }
 
-/// Asks a driver for its name, which does not depend on that of its manifest or library.
-fn identify_driver(connection: &ManagedConnection) -> Result<DriverKind, ExtractError> {
-    let batch = match connection.get_info(Some([InfoCode::DriverName].into())) {
+/// Asks a driver for a fact about itself. Its name does not depend on that of its manifest or library.
+fn read_driver_info(connection: &ManagedConnection, code: InfoCode) -> Result<Option<String>, ExtractError> {
+    let number = u32::from(&code);
+    let batch = match connection.get_info(Some([code].into())) {
         Err(error) if error.status == Status::NotImplemented => None,
         batches => batches?.next().transpose()?,
     };
-    // The values are a union, whose first member has the strings.
-    let names = batch.as_ref().and_then(|batch| batch.columns().get(1)?.as_union_opt()?.child(0).as_string_opt::<i32>());
-    Ok(match names.and_then(|names| names.iter().flatten().next()) {
-        Some("ADBC PostgreSQL Driver") => DriverKind::Postgresql,
-        Some("ADBC SQLite Driver") => DriverKind::Sqlite,
-        _ => DriverKind::Other,
-    })
+    // Each row has a code and a union of values.
+    Ok(batch.and_then(|batch| {
+        let row = batch.columns().first()?.as_primitive_opt::<UInt32Type>()?.iter().position(|found| found == Some(number))?;
+        let value = batch.columns().get(1)?.as_union_opt()?.value(row);
+        Some(value.as_string_opt::<i32>()?.iter().next()??.to_owned())
+    }))
 }
 
 /// Returns the URI that opens a SQLite path or `file:` URI without writing to it or creating it.

@@ -15,6 +15,7 @@ const MAX_MICROSECONDS: u64 = MAX_DAYS as u64 * 86_400_000_000;
 pub fn convert(name: &str, values: &ArrayRef, target: &DataType) -> Result<ArrayRef, ExtractError> {
     let is_in_range = match (values.data_type(), target) {
         (DataType::Utf8, DataType::Decimal128(precision, scale)) => return convert_decimals(name, values, *precision, *scale),
+        (DataType::Time32(TimeUnit::Second), _) => return Ok(arrow::compute::cast(values, target)?),
         (DataType::List(_), DataType::List(item)) => {
             let (_, offsets, items, nulls) = values.as_list::<i32>().clone().into_parts();
             let items = convert(name, &items, item.data_type())?;
