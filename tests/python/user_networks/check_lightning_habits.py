@@ -24,7 +24,8 @@ from simulated_training import HELD_OUT, SimulatedTraining
 from torch import nn
 from torch.nn import functional
 from torch.optim import lr_scheduler
-from torchvision import transforms
+from torch.utils.checkpoint import checkpoint
+from torchvision import ops, transforms
 
 ROWS = range(48)
 
@@ -93,6 +94,48 @@ class Habits(unittest.TestCase):
         self.assert_warns(training, "^`training_step` changes `x`.*\nbatches were split, but in later steps.*$")
         warming_up = define(compute_loss=lambda self, x, y: self(x).mean() + self.global_step * self(x).sum())
         self.assert_warns(SimulatedTraining(warming_up, epochs=1), "in later steps")
+
+    def test_checkpointed_and_randomly_skipped_layers_are_split_and_keep_their_dropout(self):
+        def extend(self):
+            self.attention = nn.TransformerEncoderLayer(8, 2, 8, batch_first=True)
+
+        for name, apply in {
+            "checkpoint": lambda self, x: checkpoint(self.attention, x, use_reentrant=False),
+            "reentrant": lambda self, x: checkpoint(self.attention, x.requires_grad_(), use_reentrant=True),
+            "attention": lambda self, x: checkpoint(self.attention.self_attn, x, x, x, use_reentrant=False)[0],
+            "depth": lambda self, x: x + ops.stochastic_depth(self.attention(x), 0.2, "row", self.training),
+        }.items():
+
+            def compute_loss(self, x, y, apply=apply):
+                assert self.attention.self_attn.dropout == 0.1
+                return functional.cross_entropy(self(apply(self, x.view(-1, 8, 8).clone()).flatten(1)), y)
+
+            with self.subTest(name):
+                training = SimulatedTraining(define(extend=extend, compute_loss=compute_loss), epochs=1)
+                self.assertEqual(training.block_rows, 8, training.warnings)
+
+    def test_a_trial_that_fails_or_stays_random_keeps_the_batch_whole(self):
+        def needs_noise(self, x, y):
+            assert torch.rand(9).std() > 0
+            return functional.cross_entropy(self(x), y)
+
+        def adds_integers(self, x, y):
+            return functional.cross_entropy(self(x + torch.randint_like(x, 3)), y)
+
+        for loss, reason in [(needs_noise, "a trial without random numbers fails"), (adds_integers, "draws random")]:
+            self.assert_warns(SimulatedTraining(define(compute_loss=loss), epochs=1), f"as one block.*{reason}")
+
+    def test_a_penalty_is_not_silently_taken_for_the_validation_loss(self):
+        for name, options, is_guess in [
+            ("kl_loss", {}, True),
+            ("kl_loss", {"monitor": "kl_loss"}, False),
+            ("valid/loss", {}, False),
+        ]:
+            logs = define(validation_step=lambda self, batch, *, name=name: self.log(name, 1.0))
+            warnings = SimulatedTraining(logs, epochs=1, options=options).warnings
+            self.assertEqual(f"the validation loss is `{name}`" in "".join(warnings), is_guess, warnings)
+        returns = define(validation_step=lambda self, batch: {"kl_loss": torch.tensor(1.0)})
+        self.assert_warns(SimulatedTraining(returns, epochs=1), "the validation loss is `kl_loss`")
 
     def test_probabilities_are_not_taken_for_logits(self):
         def compute_loss(self, x, y):

@@ -24,7 +24,7 @@ from .network_vocabulary import find_moved_rows
 from .protocol import UserError
 from .torch_hooks import START_HOOKS, call_hook, check_hooks, defines, find_lightning, set_up
 from .torch_loader import BatchLoader, move, to_tensors
-from .torch_logs import find_loss
+from .torch_logs import find_loss, warn_about_guess
 from .torch_loop import BlockRecord, ModuleLoop, is_numeric
 from .torch_optimizer import ModuleOptimizer
 from .torch_scoring import compute_output, name_outputs, plan_scoring, select_scores
@@ -387,7 +387,7 @@ class TorchAdapter(NetworkAdapter):
         self.records.append(self.loop.state.codec.pack(record))
 
     def train_block(self, batch: Batch, mode: Any = None) -> tuple[float, float, list[Any], BlockRecord]:
-        """Also returns the block's record. With `mode`, the forward pass runs in that context and in float32."""
+        """Also returns the block's record. With `mode`, both passes run in that context and in float32."""
         for tensor in self.parameters:
             tensor.grad = None
         with self.run_block("train", batch, is_recorded=True) as record, torch.enable_grad():
@@ -401,7 +401,8 @@ class TorchAdapter(NetworkAdapter):
             for tensor in self.parameters:
                 tensor.grad = None
             if weight:
-                self._run_backward(loss, weight)
+                with mode or contextlib.nullcontext():
+                    self._run_backward(loss, weight)
             self._check_metrics(record)
         return loss.item(), weight, take_gradients(self.parameters), record
 
@@ -473,7 +474,7 @@ class TorchAdapter(NetworkAdapter):
                 with self.run_block(split, batch, is_recorded=True) as record:
                     result = self.run_step(batch, step)
                     self._check_metrics(record)
-                    if split == "validation" and (found := self._find_logged_loss(result)) is not None:
+                    if split == "validation" and (found := self._find_logged_loss(result, record)) is not None:
                         record.outputs["loss"] = found
                 return record
 
@@ -506,13 +507,16 @@ class TorchAdapter(NetworkAdapter):
             total, weight, _ = self.compute_loss(batch, is_training=False)
         return total.item(), weight
 
-    def _find_logged_loss(self, result: Any) -> float | None:
+    def _find_logged_loss(self, result: Any, record: BlockRecord) -> float | None:
         """Returns the value that an evaluation step has logged or returned under the name of a loss."""
         logs, optimizer = self.loop.collector.logs, self.loop.optimizer
         if name := find_loss(logs, optimizer.monitor if optimizer else None):
             return logs[name].compute(name)
         outputs = _select_numbers(result) if isinstance(result, Mapping) else {}
-        return outputs.get(find_loss(outputs, None) or "")
+        # The end of the epoch warns about logged values.
+        if (name := find_loss(outputs, None)) and not self.options["monitor"]:
+            record.warnings += warn_about_guess(name)
+        return outputs.get(name or "")
 
     def _score(self, batch: Batch) -> Any:
         # An earlier model may create something expensive in its first forward pass.
@@ -542,7 +546,7 @@ class TorchAdapter(NetworkAdapter):
         if self.has_steps:
             with self.run_block("validation", batch) as record:
                 result = self.run_step(batch, self.evaluation_step)
-                loss = self._find_logged_loss(result)
+                loss = self._find_logged_loss(result, record)
             if torch.is_tensor(result) and (
                 loss is None if self.is_legacy else self.evaluation_step == "training_step"
             ):

@@ -70,10 +70,24 @@ def compute_epoch_values(logs: Logs) -> dict[str, float]:
     }
 
 
+def _is_total_loss(name: str) -> bool:
+    return bool(re.fullmatch(r"(val[a-z]*[/_])?loss([/_]val[a-z]*)?", name))
+
+
+def warn_about_guess(name: str) -> list[str]:
+    """Returns a warning if the value that is taken for the validation loss may be only one of its terms."""
+    if _is_total_loss(name.removesuffix("_epoch")):
+        return []
+    return [
+        f"the validation loss is `{name}`, the only value with `loss` in its name, and early stopping follows it; "
+        "if it is a penalty or another term, log the whole loss as `val_loss`, or set `monitor` in `early_stopping`"
+    ]
+
+
 def find_loss(names: Collection[str], monitor: str | None) -> str | None:
     """Returns the name of the logged value that is the validation loss. A scheduler minimizes `monitor`."""
     losses = [name for name in names if "loss" in name]
-    totals = [name for name in losses if re.fullmatch(r"(val[a-z]*[/_])?loss([/_]val[a-z]*)?", name)]
+    totals = [name for name in losses if _is_total_loss(name)]
     candidates = [monitor, "val_loss", *(found[0] for found in (losses, totals) if len(found) == 1)]
     return next((name for name in candidates if name is not None and name in names), None)
 

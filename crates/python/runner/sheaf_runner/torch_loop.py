@@ -31,6 +31,7 @@ from .torch_logs import (
     isolate_metrics,
     merge_metric,
     separate_metrics,
+    warn_about_guess,
 )
 from .torch_optimizer import ModuleOptimizer
 from .torch_state import Change, StatePath, StateTracker, name_path
@@ -276,13 +277,14 @@ class ModuleLoop:
                 logged.total.reset()
         return values
 
-    def end_epoch(self, records: list[BlockRecord]) -> None:
-        """Completes the validation, if there was one, and the epoch."""
+    def end_epoch(self, records: list[BlockRecord], monitor: str | None) -> None:
+        """Completes the validation, if there was one, and the epoch. `monitor` is that of `early_stopping`."""
         values = self.end_evaluation("validation", records)
-        if (name := find_loss(values, self.optimizer.monitor if self.optimizer else None)) and math.isfinite(
-            values[name]
-        ):
+        minimized = self.optimizer.monitor if self.optimizer else None
+        if (name := find_loss(values, minimized)) and math.isfinite(values[name]):
             self.trainer.validation_loss = values[name]
+        if name and name != minimized and not monitor:
+            self._warn(*warn_about_guess(name))
         self._end_loop(self.epoch_logs, "on_train_epoch_end")
         self.epoch_logs = {}
         if self.optimizer and self.trainer.batch_idx == 0:

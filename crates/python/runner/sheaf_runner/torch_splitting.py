@@ -33,9 +33,24 @@ class _WithoutNoise(torch.overrides.TorchFunctionMode):  # type: ignore[misc]
         self.returns_mean = returns_mean
         self.reason: str | None = None
         self.has_noise = False
+        self.is_in_backward = False
+
+    def _run_backward(self, function: Any, types: Any, args: Any, options: Any) -> Any:
+        """Keeps this mode active, because activation checkpointing repeats a part of the forward pass."""
+        was_in_backward, self.is_in_backward = self.is_in_backward, True
+        try:
+            with self:
+                return torch.overrides.redispatch_function(function, types, args, options)
+        finally:
+            self.is_in_backward = was_in_backward
 
     def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         name, options = getattr(function, "__name__", ""), kwargs or {}
+        if name == "backward" and hasattr(torch.overrides, "redispatch_function"):
+            return self._run_backward(function, types, args, options)
+        if self.is_in_backward and not torch.is_grad_enabled():
+            # This is a gradient hook, whose noise would be added once per block.
+            return function(*args, **options)
         if "dropout" in name and args:
             return args[0]
         if name == "batch_norm" and options.get("training"):
@@ -47,6 +62,12 @@ class _WithoutNoise(torch.overrides.TorchFunctionMode):  # type: ignore[misc]
         result = function(*args, **(options | {"dropout_p": 0.0} if "dropout_p" in options else options))
         if name in _NOISE:
             result.detach().fill_(0.5)
+            self.has_noise = True
+        if name in ("bernoulli", "bernoulli_"):
+            # The outcome is that of `rand() < p`.
+            default = 0.5 if name == "bernoulli_" else options.get("input", args[0] if args else None)
+            probability = options.get("p", args[1] if len(args) > 1 else default)
+            result.detach().copy_(torch.as_tensor(probability) > 0.5)
             self.has_noise = True
         return result
 
@@ -63,7 +84,8 @@ def _without_fused_dropout(network: Any) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for layer in rates:
             stack.enter_context(layer.register_forward_pre_hook(switch))
-            stack.enter_context(layer.register_forward_hook(switch))
+            # Activation checkpointing leaves a layer with an exception once it has recomputed enough.
+            stack.enter_context(layer.register_forward_hook(switch, always_call=True))
         yield
 
 
@@ -107,8 +129,8 @@ def find_coupling(network: Any, batch: Batch) -> str | None:
         batch = batch | {SAMPLES: network.loader.transform_rows(batch, is_training=True)}
     mode = _WithoutNoise(network.has_steps)
 
-    def run(part: slice) -> tuple[Any, list[Any], list[Any], Any]:
-        network.seed(0)
+    def run(part: slice, seed: int = 0) -> tuple[Any, list[Any], list[Any], Any]:
+        network.seed(seed)
         try:
             with _without_fused_dropout(network):
                 loss, weight, gradients, record = network.train_block(take_rows(batch, part), mode)
@@ -116,7 +138,11 @@ def find_coupling(network: Any, batch: Batch) -> str | None:
         finally:
             network.write_buffers(buffers)
 
-    total, gradients, changes, updated = run(slice(rows))
+    try:
+        total, gradients, changes, updated = run(slice(rows))
+    except Exception as error:
+        # The trial has changed the program. If the error is the module's own, the first real step raises it again.
+        return f"a trial without random numbers fails with {error!r:.200}"
     if mode.reason:
         return mode.reason
     size = sum(map(_sum_squares, gradients))
@@ -146,4 +172,9 @@ def find_coupling(network: Any, batch: Batch) -> str | None:
 
     has_equal_loss = total[1] > 0 and (abs(remainder) <= _LOSS_ROUNDING * abs(total)).all()
     has_equal_gradient = math.sqrt(sum(map(_sum_squares, gradients))) <= _GRADIENT_ROUNDING * math.sqrt(size)
-    return None if has_equal_loss and has_equal_gradient else _NOT_A_MEAN
+    if has_equal_loss and has_equal_gradient:
+        return None
+    with contextlib.suppress(Exception):
+        if not np.allclose(run(slice(rows), seed=1)[0], total, rtol=_LOSS_ROUNDING, atol=0, equal_nan=True):
+            return "the module draws random numbers that hide whether the rows of a batch affect each other"
+    return _NOT_A_MEAN

@@ -42,7 +42,7 @@ class TorchUpdates(ReplicaOptimizer):
             elif kind == "epoch_start":
                 loop.epoch_logs = loop.run_hooks("on_train_epoch_start")
             elif kind == "epoch_end":
-                loop.end_epoch(blocks)
+                loop.end_epoch(blocks, self.network.options["monitor"])
             else:
                 # A name that the validation has logged too keeps its value.
                 earlier = set(loop.trainer.logged_values)
