@@ -78,7 +78,6 @@ def build(project: Path) -> Path:
     # The changelog mentions every feature, and would crowd the guides out of the search results.
     for changelog in [project / "docs/CHANGELOG.md", *project.glob("docs/docs/releases/*.md")]:
         changelog.write_bytes(b"---\nsearch:\n  exclude: true\n---\n" + changelog.read_bytes())
-    shutil.copytree(ROOT / "python/sheaf", project / "python/sheaf")
     configuration = (DOCS / "zensical.toml").read_text(encoding="utf-8")
     configuration = configuration.replace("[project]\n", f"[project]\n{format_navigation(sections)}\n")
     (project / "zensical.toml").write_text(configuration, encoding="utf-8")

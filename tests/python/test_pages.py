@@ -44,6 +44,12 @@ class Pages(Case):
             found = (ROOT / "examples" / "notebooks" / f"{page.stem}.ipynb").read_text(encoding="utf-8")
             self.assertEqual(notebook(page.read_text(encoding="utf-8")), found, "python python/make_notebooks.py")
 
+    def test_the_reference_matches_the_docstrings(self) -> None:
+        sys.path.insert(0, str(ROOT / "python"))
+        from make_reference import PAGE, format_page
+
+        self.assertEqual(format_page(), PAGE.read_text(encoding="utf-8"), "python python/make_reference.py")
+
 
 def public_callables() -> Iterator[Any]:
     """Yields the package's public functions and classes, and their methods, including inherited ones."""
