@@ -18,7 +18,6 @@ use sheaf_requests::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, UPLOADS_DIR, check
 use sheaf_requests::trigger::JobTemplate;
 use sheaf_storage::gc_roots::{GC_MARKER_DIR, GC_MARKER_VALIDITY, JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
 use sheaf_storage::json_store::JsonStore;
-use sheaf_storage::retry;
 use sheaf_storage::stores::ObjectEntry;
 
 use crate::catalog::warehouse::Warehouse;
@@ -411,7 +410,7 @@ impl GarbageCollector<'_> {
         while let Some(file) = garbage.pop_if(|_| start.elapsed() < GC_MARKER_VALIDITY) {
             let listed = last_used.unwrap_or(&file);
             let location = self.store.location(&format!("{directory}/{}", listed.name));
-            let written_ms = retry::with_store_retries(|| self.store.stores.modified_ms(&location)).await?;
+            let written_ms = self.store.stores.modified_ms(&location).await?;
             // Check the time again, because the lookup may have stalled for so long that writers no longer wait for the
             // marker.
             if written_ms.is_some_and(|written_ms| written_ms <= listed.modified_ms) && start.elapsed() < GC_MARKER_VALIDITY * 10

@@ -16,7 +16,6 @@ use sheaf_job::catalog::{CatalogSettings, DEFAULT_DATABASE};
 use sheaf_output::{MARKER, OutputMarker};
 use sheaf_registry::versioned::{VersionedRecord, read_versioned};
 use sheaf_storage::json_store::{JsonStore, join};
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use sheaf_table_spec::TableFormat;
 
@@ -206,8 +205,8 @@ impl Warehouse {
             path.starts_with("_temporary/") || job.is_some_and(|job| ulid::Ulid::from_string(job).is_ok())
         };
         let stores = &self.files.stores;
-        Ok(with_store_retries(|| stores.size(location)).await?.is_some_and(|bytes| bytes > 0)
-            || with_store_retries(|| stores.list_entries(location)).await?.iter().any(|entry| !is_staged(&entry.name)))
+        Ok(stores.size(location).await?.is_some_and(|bytes| bytes > 0)
+            || stores.list_entries(location).await?.iter().any(|entry| !is_staged(&entry.name)))
     }
 
     /// Returns whether a Parquet table was written without files. One whose directory is lost is an error instead.
@@ -217,12 +216,10 @@ impl Warehouse {
         }
         let location = self.locate(table);
         let stores = &self.files.stores;
-        if location.contains(['*', '?', '['])
-            || with_store_retries(|| stores.size(&location)).await?.is_some_and(|bytes| bytes > 0)
-        {
+        if location.contains(['*', '?', '[']) || stores.size(&location).await?.is_some_and(|bytes| bytes > 0) {
             return Ok(false);
         }
-        let entries = with_store_retries(|| stores.list_entries(&location)).await?;
+        let entries = stores.list_entries(&location).await?;
         Ok(!entries.is_empty() && entries.iter().all(|entry| inherited::is_hidden(&entry.name)))
     }
 
@@ -275,7 +272,7 @@ impl Warehouse {
         if name.is_empty() || name.contains('.') {
             return Err(ExecutionError::internal(format!("the catalog is corrupt: {location} is not a table's directory")));
         } else if is_remote(&location) {
-            return Ok(with_store_retries(|| stores.delete_directory(&location)).await.map(drop)?);
+            return Ok(stores.delete_directory(&location).await.map(drop)?);
         }
         // In contrast to the store's listing, this follows no symbolic link.
         let path = stores.resolve_local_path(parent)?.join(name);

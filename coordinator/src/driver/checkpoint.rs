@@ -23,7 +23,6 @@ use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_numeric::version::NUMERIC_VERSION;
 use sheaf_storage::documents::join;
-use sheaf_storage::retry;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -81,7 +80,7 @@ pub async fn load(context: &CoordinatorContext, job: &JobId, record: &Checkpoint
         CheckpointLocation::Inline(bytes) => decode(bytes),
         CheckpointLocation::Object { hash: name, .. } => {
             let location = location(context, job, name);
-            let bytes = retry::with_store_retries(|| context.execution.stores.get(&location)).await;
+            let bytes = context.execution.stores.get(&location).await;
             let bytes = bytes.map_err(|e| sheaf_errors::format_error_chain(&e))?;
             if !matches_name(&bytes, name) {
                 return Err(format!("{location} is corrupt: its content does not match its hash"));
@@ -147,7 +146,7 @@ impl CheckpointWriter {
         } else {
             let name = format!("{}-{}-{}", hash_bytes(&bytes), self.stage.number, self.context.epoch);
             let location = location(&self.context, &self.stage.job, &name);
-            let result = retry::with_store_retries(|| self.context.execution.stores.put_atomic(&location, bytes.clone())).await;
+            let result = self.context.execution.stores.put_atomic(&location, bytes.clone()).await;
             result.map_err(|e| CheckpointError::Store(sheaf_errors::format_error_chain(&e)))?;
             crash::crash_point("after-checkpoint-object");
             (CheckpointLocation::Object { hash: name.clone(), bytes: size as u64 }, Some(name))
@@ -169,8 +168,7 @@ impl CheckpointWriter {
 
     async fn remove(&self, name: &str) {
         let location = location(&self.context, &self.stage.job, name);
-        let result =
-            retry::with_store_retries(|| self.context.execution.stores.delete(&location)).await.map_err(ExecutionError::from);
+        let result = self.context.execution.stores.delete(&location).await.map_err(ExecutionError::from);
         let message = "could not delete a superseded checkpoint; it will be removed when the job ends";
         self.context.warn_unless_term_ended(&self.stage.job, DiagnosticCode::CleanupFailed, message, result).await;
     }

@@ -14,7 +14,6 @@ use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_storage::documents::join;
 use sheaf_storage::gc_roots::{ROOTS_FILE, RUNNING_FILE};
-use sheaf_storage::retry;
 use tracing::{error, info, warn};
 
 use super::DriverOutput;
@@ -68,7 +67,7 @@ async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
     remove_staged_outputs(context, job).await;
     for subdirectory in INTERMEDIATE_DIRS {
         let directory = join(&context.store_root, &format!("jobs/{job}/{subdirectory}"));
-        let result = retry::with_store_retries(|| context.execution.stores.delete_directory(&directory)).await;
+        let result = context.execution.stores.delete_directory(&directory).await;
         let result = result.map(drop).map_err(ExecutionError::from);
         context
             .warn_unless_term_ended(job, DiagnosticCode::CleanupFailed, "could not delete the job's intermediate data", result)

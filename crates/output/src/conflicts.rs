@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::TryStreamExt as _;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_storage::error::DataError;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::{ObjectVersion, StoreRegistry};
 
 use crate::target::{OutputTarget, is_hidden};
@@ -16,11 +15,9 @@ impl OutputTarget {
     /// Returns the versions of the directory's data files, by relative path.
     pub async fn list_data_files(&self, stores: &StoreRegistry) -> Result<BTreeMap<String, ObjectVersion>, ExecutionError> {
         let (store, root) = stores.resolve(&self.canonical_location(stores)?)?;
-        let list = || async {
-            store.list(Some(&root)).try_collect::<Vec<_>>().await.map_err(|error| DataError::store("list", &self.location, error))
-        };
+        let listing = store.list(Some(&root)).try_collect::<Vec<_>>().await;
         let mut files = BTreeMap::new();
-        for object in with_store_retries(list).await? {
+        for object in listing.map_err(|error| DataError::store("list", &self.location, error))? {
             let path = object.location.as_ref()[root.as_ref().len()..].trim_start_matches('/');
             // An empty object may be the marker of a directory.
             if object.size > 0 && !is_hidden(path) {

@@ -6,7 +6,6 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use sheaf_errors::ExecutionError;
 use sheaf_storage::json_store::join;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::{ObjectVersion, StoreRegistry};
 
 use crate::marker::{MARKER, OutputMarker, is_marker, marker_name};
@@ -55,7 +54,7 @@ pub(crate) struct OutputContents {
 
 impl OutputContents {
     pub(crate) async fn read(stores: &StoreRegistry, location: &str) -> Result<Self, ExecutionError> {
-        let listing = with_store_retries(|| stores.list_table_files(location)).await?;
+        let listing = stores.list_table_files(location).await?;
         let describe = |file: &String| {
             let version = listing.objects.get(file).map(ObjectVersion::from).unwrap_or_default();
             Some((file.strip_prefix(location)?.trim_start_matches('/').to_owned(), version))

@@ -12,7 +12,6 @@ use sheaf_formats::delta::commit::{DeltaWriteOptions, NewDataFile};
 use sheaf_formats::delta::vacuum::{RUN_PREFIX, UNCOMMITTED};
 use sheaf_formats::delta::{DeltaLayout, write};
 use sheaf_storage::json_store::join;
-use sheaf_storage::retry;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 
 use crate::lease::LEASES;
@@ -49,7 +48,7 @@ pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Resu
     if write::is_table(stores, &location).await? {
         return Ok(write::check_write(stores, &location, write_options(target)).await?);
     }
-    let existing = retry::with_store_retries(|| stores.list(&location)).await?;
+    let existing = stores.list(&location).await?;
     // Another run may have created the table just now.
     if existing.iter().any(|file| file.starts_with(&join(&location, "_delta_log/"))) {
         return Ok(write::check_write(stores, &location, write_options(target)).await?);
@@ -103,7 +102,7 @@ pub(super) async fn resume_commit(
 /// Removes the directories of a dead job's attempts that have not begun to commit.
 pub(super) async fn remove_dead_job(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
     let location = target.canonical_location(stores)?;
-    for name in retry::with_store_retries(|| stores.list_subdirectories(&location)).await? {
+    for name in stores.list_subdirectories(&location).await? {
         let staging = join(&location, &name);
         let flag = join(&staging, UNCOMMITTED);
         // A leader of an older release commits without removing the flag, so the log must agree.
@@ -134,7 +133,7 @@ impl DeltaCommitter {
         if is_remote(&committer.location) {
             // The probe goes into the attempt's directory, because the table has no other place for it.
             let probe = join(&committer.staging_directory(), "_probe");
-            let result = retry::with_store_retries(|| stores.check_conditional_writes(&probe)).await;
+            let result = stores.check_conditional_writes(&probe).await;
             if let Err(error) = stores.delete_directory(&probe).await {
                 tracing::info!(probe, %error, "the probe of conditional writes is left to VACUUM");
             }
@@ -145,7 +144,7 @@ impl DeltaCommitter {
             remove_earlier_attempts(stores, target, (&committer.location, RUN_PREFIX), attempt).await?;
         }
         let flag = join(&committer.staging_directory(), UNCOMMITTED);
-        retry::with_store_retries(|| stores.put_atomic(&flag, "These files are not part of the table.\n".into())).await?;
+        stores.put_atomic(&flag, "These files are not part of the table.\n".into()).await?;
         Ok(committer)
     }
 
@@ -154,7 +153,7 @@ impl DeltaCommitter {
         let staging = self.staging_directory();
         let flag = join(&staging, UNCOMMITTED);
         if is_remote(&staging) {
-            return Ok(retry::with_store_retries(|| remove_flag_file(&self.stores, &flag)).await?);
+            return Ok(remove_flag_file(&self.stores, &flag).await?);
         }
 
         self.stores.delete(&flag).await?;
@@ -182,7 +181,7 @@ impl DeltaCommitter {
 
     async fn list_staged_names(&self) -> Result<HashSet<String>, ExecutionError> {
         let staging = self.staging_directory();
-        let listing = retry::with_store_retries(|| self.stores.list(&staging)).await?;
+        let listing = self.stores.list(&staging).await?;
         Ok(listing.iter().filter_map(|location| Some(location.rsplit('/').next()?.to_owned())).collect())
     }
 

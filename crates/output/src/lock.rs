@@ -13,7 +13,6 @@ use std::time::Duration;
 use sheaf_errors::{ExecutionError, ExponentialBackoff};
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::join;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::timestamp::now_ns;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -82,7 +81,7 @@ impl CommitLock<'_> {
     }
 
     async fn list_claims(&self) -> Result<Vec<String>, DataError> {
-        let entries = with_store_retries(|| self.stores.list_entries(&self.directory)).await?;
+        let entries = self.stores.list_entries(&self.directory).await?;
         Ok(entries.into_iter().filter(|entry| entry.bytes > 0).map(|entry| entry.name).collect())
     }
 
@@ -94,17 +93,17 @@ impl CommitLock<'_> {
         loop {
             if seen.is_empty() {
                 let began = Instant::now();
-                with_store_retries(|| self.write()).await?;
+                self.write().await?;
                 if self.list_claims().await? == [self.own_name()] && began.elapsed() < LEASE / 3 {
                     return Ok(began);
                 }
-                with_store_retries(|| async { self.remove(&self.own_name()).await }).await?;
+                self.remove(&self.own_name()).await?;
             }
             sleep(backoff.next_delay()).await;
             let mut previous = std::mem::take(&mut seen);
             for name in self.list_claims().await? {
                 let (file, asked_at) = (join(&self.directory, &name), Instant::now());
-                let content = match with_store_retries(|| self.stores.get(&file)).await {
+                let content = match self.stores.get(&file).await {
                     Err(DataError::NotFound { .. }) => continue,
                     content => content?,
                 };
@@ -113,7 +112,7 @@ impl CommitLock<'_> {
                 // An earlier attempt of the same job belongs to a deposed leader, which its write fence stops.
                 let is_deposed = self.target.parse_attempt(&name).is_some_and(|attempt| attempt <= self.attempt);
                 if is_deposed || asked_at >= since + LEASE {
-                    with_store_retries(|| self.remove(&name)).await?;
+                    self.remove(&name).await?;
                 } else {
                     seen.insert(name, (content, since));
                 }

@@ -21,7 +21,6 @@ use sheaf_formats::write_scope::{PartitionText, select_partition_columns};
 use sheaf_storage::durable;
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::join;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::{ObjectVersion, StagedUpload, StoreRegistry, is_remote};
 use sheaf_table_spec::WriteMode;
 
@@ -268,8 +267,7 @@ impl ObjectCommitter {
             write_json(&self.stores, &join(&self.location, &run_marker_name(&marker.token)), marker).await?;
         }
         // A later overwrite may use the deleted names again, so the plan must not outlast the lock.
-        let plan_file = join(staging, PLAN_FILE);
-        Ok(with_store_retries(|| self.stores.delete_all(vec![plan_file.clone()])).await?)
+        Ok(self.stores.delete(&join(staging, PLAN_FILE)).await?)
     }
 
     /// Cleans up or rolls back the interrupted commits, except this one's own, and returns the contents after that.
@@ -384,12 +382,9 @@ impl ObjectCommitter {
                 }
             };
         };
-        let complete = || async {
-            let Err(error) = self.stores.complete_upload(&location, upload).await else { return Ok(()) };
-            // An upload can be completed only once, so a request that is repeated after a lost reply fails.
-            if self.is_completed(&location, upload, plan.overwritten.get(name)).await? { Ok(()) } else { Err(error) }
-        };
-        Ok(with_store_retries(complete).await?)
+        let Err(error) = self.stores.complete_upload(&location, upload).await else { return Ok(()) };
+        // An upload can be completed only once, so a request that is repeated after a lost reply fails.
+        if self.is_completed(&location, upload, plan.overwritten.get(name)).await? { Ok(()) } else { Err(error.into()) }
     }
 
     /// Returns whether an upload has become the object at `location`, which had the version `previous` before the commit.
@@ -438,7 +433,7 @@ impl ObjectCommitter {
     }
 
     async fn delete_files(&self, names: &[String]) -> Result<(), DataError> {
-        with_store_retries(|| self.stores.delete_all(names.iter().map(|name| join(&self.location, name)).collect())).await
+        self.stores.delete_all(names.iter().map(|name| join(&self.location, name)).collect()).await
     }
 
     /// Removes a staging directory that has no effect on the output. A failure is therefore only logged.

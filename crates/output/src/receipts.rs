@@ -7,7 +7,6 @@
 use sheaf_errors::ExecutionError;
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::join;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::lock::with_lock;
@@ -35,7 +34,7 @@ pub(crate) fn is_nested_record(path: &str) -> bool {
 
 pub(crate) async fn has_receipt(stores: &StoreRegistry, location: &str, target: &OutputTarget) -> Result<bool, DataError> {
     let receipt = join(location, &format!("{RECEIPTS}/{}", target.run()));
-    Ok(target.options.spark.is_some() && with_store_retries(|| stores.size(&receipt)).await?.is_some())
+    Ok(target.options.spark.is_some() && stores.size(&receipt).await?.is_some())
 }
 
 impl OutputTarget {
@@ -60,14 +59,14 @@ impl OutputTarget {
         names.push(SUCCESS_FILE.to_owned());
         for name in names {
             let file = join(location, &name);
-            with_store_retries(|| stores.put_atomic(&file, Default::default())).await?;
+            stores.put_atomic(&file, Default::default()).await?;
         }
 
         // Without its marker, a commit whose plan could not be removed would be rolled back.
         let temporary = join(location, TEMPORARY);
-        let staged = with_store_retries(|| stores.list(&temporary)).await?;
+        let staged = stores.list(&temporary).await?;
         if !staged.iter().any(|file| file.ends_with(PLAN_FILE)) {
-            with_store_retries(|| stores.delete_all(vec![marker_file.clone()])).await?;
+            stores.delete(&marker_file).await?;
         }
         Ok(())
     }

@@ -13,7 +13,6 @@ use sheaf_formats::delta::{DeltaLayout, FileDescription};
 use sheaf_formats::write_scope::WriteScope;
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::join;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::{StagedUpload, StoreRegistry};
 
 use crate::target::{OutputTarget, SOLE_ATTEMPT};
@@ -92,7 +91,7 @@ pub async fn stage_upload(
     file: &Path,
 ) -> Result<StagedUpload, ExecutionError> {
     let location = replace_prefix(prefix, name);
-    let id = with_store_retries(|| stores.start_upload(&location)).await?;
+    let id = stores.start_upload(&location).await?;
     let record = UploadRecord { location, id };
     write_json(stores, &join(staging, &record_name(name, &record.id)), &record).await?;
     let reader = tokio::fs::File::open(file).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
@@ -102,7 +101,7 @@ pub async fn stage_upload(
 /// Aborts the uploads that a staging directory records, except those of the `completed` files.
 pub(crate) async fn abort_uploads(stores: &StoreRegistry, staging: &str, completed: &[StagedFile]) -> Result<(), ExecutionError> {
     let completed: BTreeSet<String> = completed.iter().map(|file| join(staging, &file.entry_name())).collect();
-    let mut records = with_store_retries(|| stores.list(staging)).await?;
+    let mut records = stores.list(staging).await?;
     records.retain(|file| file.ends_with(".upload") && !completed.contains(file));
     let abort = |record: String| async move {
         let Some(UploadRecord { location, id }) = read_json(stores, &record).await? else { return Ok(()) };
@@ -124,7 +123,7 @@ pub(crate) async fn remove_staging(
     if sheaf_storage::stores::is_remote(staging) {
         abort_uploads(stores, staging, completed).await?;
     }
-    with_store_retries(|| stores.delete_directory(staging)).await?;
+    stores.delete_directory(staging).await?;
     remove_empty_directories(stores, staging).await;
     Ok(())
 }
@@ -140,7 +139,7 @@ pub(crate) async fn remove_earlier_attempts(
     if attempt == SOLE_ATTEMPT {
         return Ok(());
     }
-    for name in with_store_retries(|| stores.list_subdirectories(parent)).await? {
+    for name in stores.list_subdirectories(parent).await? {
         let staging = join(parent, &name);
         if name.strip_prefix(prefix).and_then(|name| target.parse_attempt(name)).is_some_and(|earlier| earlier < attempt)
             && !has_plan(stores, &staging).await?
@@ -154,7 +153,7 @@ pub(crate) async fn remove_earlier_attempts(
 /// Returns whether the commit of a staging directory has begun.
 pub(crate) async fn has_plan(stores: &StoreRegistry, staging: &str) -> Result<bool, DataError> {
     let plan = join(staging, PLAN_FILE);
-    Ok(with_store_retries(|| stores.size(&plan)).await?.is_some())
+    Ok(stores.size(&plan).await?.is_some())
 }
 
 /// Removes a local staging directory and its parent if they are empty. Object stores have no directories.
@@ -191,7 +190,7 @@ pub(crate) async fn read_json<T: serde::de::DeserializeOwned>(
     stores: &StoreRegistry,
     location: &str,
 ) -> Result<Option<T>, ExecutionError> {
-    match with_store_retries(|| stores.get(location)).await {
+    match stores.get(location).await {
         Ok(bytes) => record_format::decode(location, &bytes).map(Some),
         Err(DataError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error.into()),
@@ -200,5 +199,5 @@ pub(crate) async fn read_json<T: serde::de::DeserializeOwned>(
 
 pub(crate) async fn write_json<T: Serialize>(stores: &StoreRegistry, location: &str, value: &T) -> Result<(), ExecutionError> {
     let bytes = record_format::encode_pretty(value)?;
-    Ok(with_store_retries(|| stores.put_atomic(location, bytes.clone().into())).await?)
+    Ok(stores.put_atomic(location, bytes.into()).await?)
 }

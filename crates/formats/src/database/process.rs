@@ -15,7 +15,6 @@ use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_storage::connections::ConnectionConfig;
 use sheaf_storage::error::DataError;
 use sheaf_storage::json_store::{JsonStore, join};
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::timestamp::{format_rfc3339, now_ns};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -200,9 +199,8 @@ async fn store_files(
         if (&mut output).take(size as u64).read_to_end(&mut content).await.map_err(process_error)? < size {
             return Ok(None);
         }
-        let content = Bytes::from(content);
         let file = join(location, &format!("part-{file_count:06}.parquet"));
-        with_store_retries(|| stores.put_atomic(&file, content.clone())).await?;
+        stores.put_atomic(&file, content.into()).await?;
         file_count += 1;
     }
 }

@@ -10,7 +10,6 @@ use delta_kernel::KernelError;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::{Value, json};
 use sheaf_storage::error::DataError;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::StoreRegistry;
 
 use super::conflicts::read_commit;
@@ -23,7 +22,7 @@ const CONCURRENT_READS: usize = 16;
 /// Returns the newest `limit` commits, with Spark's column names. Returns `None` if the directory has no Delta log.
 pub async fn read_history(stores: &StoreRegistry, table_dir: &str, limit: usize) -> Result<Option<RecordBatch>, DataError> {
     let log = format!("{}/_delta_log", table_dir.trim_end_matches('/'));
-    let entries = with_store_retries(|| stores.list_entries(&log)).await?;
+    let entries = stores.list_entries(&log).await?;
     if entries.is_empty() {
         return Ok(None);
     }
@@ -32,7 +31,7 @@ pub async fn read_history(stores: &StoreRegistry, table_dir: &str, limit: usize)
 
     let schema = &Arc::new(history_schema());
     let describe = |(version, modified_ms): (u64, i64)| async move {
-        let actions = with_store_retries(|| read_commit(stores, table_dir, version)).await?;
+        let actions = read_commit(stores, table_dir, version).await?;
         let info = actions.into_iter().find_map(|action| action.commit_info).unwrap_or_default();
         let mut row: Value = schema.fields().iter().map(|field| (field.name(), convert(&info[field.name()], field))).collect();
         row["version"] = json!(version);

@@ -9,7 +9,6 @@ use delta_kernel::{KernelResult, Snapshot, SnapshotRef};
 use futures::TryStreamExt as _;
 use object_store::ObjectMeta;
 use sheaf_storage::error::DataError;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::stores::metadata_cache::ContentKey;
 use url::Url;
@@ -33,11 +32,10 @@ impl LogListing {
     pub(super) async fn read(stores: &StoreRegistry, table_dir: &str) -> Result<Self, DataError> {
         let directory = format!("{}/_delta_log", table_dir.trim_end_matches('/'));
         let (store, path) = stores.resolve(&directory)?;
-        let list = || async {
-            store.list(Some(&path)).try_collect::<Vec<_>>().await.map_err(|error| DataError::store("list", &directory, error))
-        };
+        let listing = store.list(Some(&path)).try_collect::<Vec<_>>().await;
+        let listing = listing.map_err(|error| DataError::store("list", &directory, error))?;
         let add_version = |file: ObjectMeta| Some((file.location.filename()?.get(..VERSION_DIGITS)?.parse().ok()?, file));
-        let mut files: Vec<(u64, ObjectMeta)> = with_store_retries(list).await?.into_iter().filter_map(add_version).collect();
+        let mut files: Vec<(u64, ObjectMeta)> = listing.into_iter().filter_map(add_version).collect();
         files.sort_by(|a, b| (a.0, &a.1.location).cmp(&(b.0, &b.1.location)));
         Ok(Self { stores: stores.clone(), files })
     }

@@ -14,7 +14,6 @@ use delta_kernel::{Snapshot, SnapshotRef};
 use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::{ObjectEntry, StoreRegistry};
 
 use super::conflicts::{LogAction, read_commit};
@@ -55,7 +54,7 @@ pub async fn list_expired_files(
     let root = stores.canonical(table_dir)?;
     let now_ms = Utc::now().timestamp_millis();
     // The log is read second, so that it has every commit that was complete during the listing.
-    let entries = with_store_retries(|| stores.list_entries(&root)).await?;
+    let entries = stores.list_entries(&root).await?;
     let log_stores = stores.clone();
     with_table(stores, table_dir, move |table, engine| {
         let snapshot = require_table(table)?;
@@ -89,7 +88,7 @@ pub async fn list_expired_files(
 
 /// Deletes the result of [`list_expired_files`], and the local directories of the runs that have no other files.
 pub(super) async fn delete_files(stores: &StoreRegistry, files: Vec<String>) -> Result<(), DataError> {
-    with_store_retries(|| stores.delete_all(files.clone())).await?;
+    stores.delete_all(files.clone()).await?;
     let parents: BTreeSet<&str> = files.iter().filter_map(|file| Some(file.rsplit_once('/')?.0)).collect();
     for parent in parents {
         if parent.rsplit_once('/').is_some_and(|(_, name)| name.starts_with(RUN_PREFIX))
@@ -159,7 +158,7 @@ pub(super) fn find_last_uses(
         Some((entry.name.strip_prefix("_delta_log/")?.strip_suffix(".json")?.parse().ok()?, entry.modified_ms))
     };
     let read = |(version, time_ms): (u64, i64)| async move {
-        with_store_retries(|| read_commit(stores, root, version)).await.map(|actions| (actions, time_ms))
+        read_commit(stores, root, version).await.map(|actions| (actions, time_ms))
     };
     let mut commits = futures::stream::iter(entries.iter().filter_map(parse_commit)).map(read).buffered(CONCURRENT_READS);
     while let Some((actions, time_ms)) = engine.runtime.block_on(commits.try_next())? {

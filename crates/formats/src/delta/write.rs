@@ -12,7 +12,6 @@ use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
 use sheaf_errors::{DiagnosticCode, JobError};
 use sheaf_storage::error::DataError;
-use sheaf_storage::retry;
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::WriteMode;
 use sheaf_table_spec::table_change::ChangeOperation;
@@ -46,7 +45,7 @@ pub(super) enum WriteError {
 /// Returns whether a directory holds a Delta table.
 pub async fn is_table(stores: &StoreRegistry, table_dir: &str) -> Result<bool, DataError> {
     let log = format!("{}/_delta_log", table_dir.trim_end_matches('/'));
-    Ok(!retry::with_store_retries(|| stores.list(&log)).await?.is_empty())
+    Ok(!stores.list(&log).await?.is_empty())
 }
 
 /// Returns the number of rows that a run has committed to a table, if it has committed.
@@ -198,26 +197,19 @@ impl NextVersion {
     }
 }
 
-/// Commits the version that `build` derives from the table's current state, if it derives one.
+/// Commits the version that `build` derives from the table's current state, if it derives one. After a conflict with
+/// another writer, it derives the next one.
 pub(super) async fn commit_version<F>(stores: &StoreRegistry, table_dir: &str, build: F) -> Result<(), DataError>
 where
     F: FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<Option<NextVersion>, WriteError> + Clone + Send + Sync + 'static,
 {
-    // Each attempt reads the log first, and so finds the version of an attempt whose reply was lost.
-    retry::with_store_retries(|| commit(stores, table_dir.trim_end_matches('/'), build.clone())).await
-}
-
-/// Writes the next log version, and retries on a conflict with another writer.
-async fn commit<F>(stores: &StoreRegistry, table_dir: &str, build: F) -> Result<(), DataError>
-where
-    F: FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<Option<NextVersion>, WriteError> + Clone + Send + Sync + 'static,
-{
+    let table_dir = table_dir.trim_end_matches('/');
     for _ in 0..MAX_CONFLICTS {
         let next = with_table(stores, table_dir, build.clone()).await?;
         let Some(NextVersion { version, actions, needs_checkpoint }) = next else { return Ok(()) };
         let text = actions.iter().map(|action| action.to_string() + "\n").collect::<String>();
-        // If the version exists, another writer committed first or the response to this request was lost. The next
-        // iteration checks whether this run has committed.
+        // If the version exists, another writer committed first. That may be an earlier attempt of this run, which the next
+        // iteration checks.
         if stores.put_if_absent(&conflicts::locate_commit(table_dir, version), text.into()).await? {
             if needs_checkpoint {
                 write_checkpoint(stores, table_dir).await;

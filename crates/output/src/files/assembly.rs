@@ -23,7 +23,6 @@ use sheaf_formats::delta::{FileDescription, NanColumns};
 use sheaf_formats::text_output::encode_header;
 use sheaf_storage::documents::join;
 use sheaf_storage::error::DataError;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::StoreRegistry;
 
 use super::destination::{FileDestination, TemporaryFile, disk_error};
@@ -132,7 +131,7 @@ impl FileAssembler {
 
     async fn read_piece(&self, fragment: usize, bytes: Range<u64>) -> Result<Piece, DataError> {
         let location = &self.fragment_locations[fragment];
-        let (stored, _) = with_store_retries(|| self.stores.get_range(location, bytes.clone())).await?;
+        let (stored, _) = self.stores.get_range(location, bytes.clone()).await?;
         Piece::parse(bytes.start, &stored).ok_or_else(|| DataError::Corrupt { location: location.clone() })
     }
 }

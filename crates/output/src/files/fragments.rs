@@ -11,7 +11,6 @@ use sheaf_formats::batches::cast_strict;
 use sheaf_formats::delta::DeltaLayout;
 use sheaf_storage::documents::join;
 use sheaf_storage::error::DataError;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::StoreRegistry;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -188,7 +187,7 @@ impl<'a> FragmentWriter<'a> {
         let content = Bytes::from(std::mem::take(&mut self.content));
         let name = format!("{:032x}", xxh3_128(&content));
         let location = join(&self.target.directory, &name);
-        with_store_retries(|| self.stores.put_atomic(&location, content.clone())).await?;
+        self.stores.put_atomic(&location, content).await?;
         self.fragments.push(FragmentIndex { name, ..std::mem::take(&mut self.open_fragment) });
         Ok(())
     }

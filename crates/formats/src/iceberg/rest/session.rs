@@ -14,10 +14,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Client, RequestBuilder};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use sheaf_errors::format_error_chain;
+use sheaf_errors::{DiagnosticCode, ExponentialBackoff, format_error_chain};
 use sheaf_storage::connections::{CONNECTIONS_VARIABLE, ConnectionConfig};
 use sheaf_storage::error::DataError;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::metadata_cache::ContentKey;
 use sheaf_storage::stores::{StoreRegistry, StoreSettings, open_signed_bucket};
 use url::Url;
@@ -158,7 +157,7 @@ impl CatalogSession {
 
     async fn get(&self, config: &ConnectionConfig, path: &str) -> Result<Option<Bytes>, DataError> {
         let url = Url::parse(&format!("{}/{path}", self.base)).map_err(|error| settings_error(config, &error.to_string()))?;
-        with_store_retries(|| self.get_once(config, &url)).await
+        with_retries(|| self.get_once(config, &url)).await
     }
 
     async fn get_once(&self, config: &ConnectionConfig, url: &Url) -> Result<Option<Bytes>, DataError> {
@@ -191,9 +190,24 @@ async fn request_token(
         ("client_secret", oauth.client_secret.as_str()),
         ("scope", oauth.scope.as_deref().unwrap_or("catalog")),
     ];
-    let reply = with_store_retries(|| send(config, "OAuth 2 server", client.post(uri).form(&form))).await?;
+    let reply = with_retries(|| send(config, "OAuth 2 server", client.post(uri).form(&form))).await?;
     let reply = reply.ok_or_else(|| settings_error(config, "no token endpoint was found at `oauth2.uri`"))?;
     Ok(parse_reply::<TokenReply>(config, &reply)?.access_token)
+}
+
+/// Repeats a request to a catalog for about three seconds. Stores have their own retries, which it does not pass through.
+async fn with_retries<T, F: Future<Output = Result<T, DataError>>>(mut request: impl FnMut() -> F) -> Result<T, DataError> {
+    const MAX_RETRIES: u32 = 5;
+    let mut backoff = ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2));
+    loop {
+        match request().await {
+            Err(error) if error.is_retryable() && backoff.attempts() < MAX_RETRIES => {
+                tracing::warn!(code = %DiagnosticCode::StoreUnavailable, error = format_error_chain(&error), "catalog request failed; retrying");
+            }
+            outcome => return outcome,
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
 }
 
 async fn send(config: &ConnectionConfig, server: &str, request: RequestBuilder) -> Result<Option<Bytes>, DataError> {
