@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import math
+import numbers
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -36,10 +38,10 @@ def to_table(frame: Any, description: str = "the frame", *, index: bool | Callab
     elif hasattr(frame, "__arrow_c_stream__"):
         table = pa.table(frame)
     elif isinstance(frame, Mapping):
-        table = pa.table(dict(frame))
+        table = pa.table({name: _from_values(values, name, description) for name, values in frame.items()})
     elif isinstance(frame, (list, tuple)) and frame and isinstance(frame[0], Mapping):
         names = dict.fromkeys(name for row in frame for name in row)
-        table = pa.table({name: [row.get(name) for row in frame] for name in names})
+        table = pa.table({name: _from_values([row.get(name) for row in frame], name, description) for name in names})
     else:
         table = _from_array(frame, description)
     _check_unique_names(table.schema.names, description)
@@ -70,7 +72,36 @@ def _from_pandas(frame: Any, description: str, index: bool | Callable[[str], boo
         frame = frame.copy(deep=False)
         for name, column in converted.items():
             frame[name] = column
-    return pa.Table.from_pandas(frame, preserve_index=False).replace_schema_metadata(None)
+    try:
+        table = pa.Table.from_pandas(frame, preserve_index=False)
+    except (pa.ArrowInvalid, pa.ArrowTypeError):
+        table = pa.table({name: _from_values(frame[name], name, description) for name in frame.columns})
+    return table.replace_schema_metadata(None)
+
+
+def _from_values(values: Any, name: str, description: str) -> Any:
+    """Converts one column. If it mixes numbers and strings, all become strings, as they would in a CSV file."""
+    if isinstance(values, (pa.Array, pa.ChunkedArray)):
+        return values
+    try:
+        return pa.array(values)
+    except (pa.ArrowInvalid, pa.ArrowTypeError) as error:
+        is_missing = (
+            values.isna().tolist()
+            if is_pandas(values)
+            else [x is None or (isinstance(x, float) and math.isnan(x)) for x in values]
+        )
+        present = [value for value, missing in zip(values, is_missing, strict=True) if not missing]
+        if not all(isinstance(value, (str, numbers.Number)) for value in present) or not any(
+            isinstance(value, str) for value in present
+        ):
+            kinds = ", ".join(sorted({type(value).__name__ for value in present}))
+            problem = (
+                f"the column {name!r} of {description} has values of the types {kinds}, which Arrow rejects ({error})"
+            )
+            raise type(error)(f"{problem}; convert them to one type") from error
+        strings = [None if missing else str(value) for value, missing in zip(values, is_missing, strict=True)]
+        return pa.array(strings, pa.string())
 
 
 def _from_small_pandas(frame: Any) -> pa.Table | None:

@@ -32,6 +32,15 @@ class Queries(Case):
         found = sheaf.sql("SELECT * FROM t ORDER BY a NULLS LAST", t=rows).to_pandas()
         pd.testing.assert_frame_equal(found, pd.DataFrame(rows).sort_values("a", ignore_index=True), check_dtype=False)
 
+    def test_numbers_among_strings_are_read_as_from_a_csv_file(self) -> None:
+        frame = pd.DataFrame({"n": range(4), "code": [7, "A7", 1.5, None], "x": [1.0, np.nan, 2, 3]})
+        expected = pd.read_csv(io.StringIO(frame.to_csv(index=False)))
+        for rows in (frame, frame.astype({"code": "category"}), frame.to_dict("records")):
+            found = sheaf.sql("SELECT * FROM t ORDER BY n", t=rows).to_pandas()
+            pd.testing.assert_frame_equal(found, expected, check_dtype=False)
+        with self.assertRaisesRegex((TypeError, ValueError), "'code' .* int, list"):
+            sheaf.sql("SELECT * FROM t", t=frame.assign(code=[1, [2], 3, 4]))
+
     def test_a_named_index_periods_and_intervals(self) -> None:
         days = pd.date_range("2025-11-20", periods=60)
         frame = pd.DataFrame({"month": days.to_period("M"), "band": pd.cut(np.arange(60) % 7, [-1, 2, 9]), "n": 1})
