@@ -265,7 +265,7 @@ pub fn render_job_file(table: &TableSummary, joined: &[JoinedTable], target: &Pr
 
 /// Returns `split` and `train` for gradient boosting, with early stopping if there is enough data to validate on.
 fn boosting_sections(table: &TableSummary, target: &ProposedTarget, group_count: Option<u64>) -> String {
-    let train = format!("train: {{algorithm: gradient_boosting, objective: {}", objective(table, target));
+    let train = format!("train: {{algorithm: gradient_boosting, task: {}", guess_task(table, target));
     if table.rows >= EARLY_STOPPING_ROWS && group_count.is_none_or(|group_count| group_count >= EARLY_STOPPING_GROUPS) {
         format!("split: {{by: random, validation: 0.1, test: 0.2}}\n{train}, early_stopping: {{rounds: 30}}}}\n")
     } else {
@@ -293,7 +293,7 @@ fn automl_comment(table: &TableSummary, target: &ProposedTarget, key: Option<&st
 /// Returns `features`, `split` and `train` for a linear model on TF-IDF features.
 fn text_sections(table: &TableSummary, target: &ProposedTarget, text_columns: &[&ColumnSummary]) -> String {
     let names: Vec<String> = text_columns.iter().map(|column| yaml_scalar(&column.name)).collect();
-    let algorithm = match objective(table, target) {
+    let algorithm = match guess_task(table, target) {
         "binary" => "algorithm: logistic_regression",
         "multiclass" => "algorithm: logistic_regression, task: multiclass",
         _ => "algorithm: linear_regression",
@@ -410,16 +410,16 @@ fn date_features_section<'f>(columns: impl Iterator<Item = &'f ColumnSummary>, t
     out
 }
 
-/// Guesses the training objective from the target's type and number of distinct values.
-fn objective(table: &TableSummary, target: &ProposedTarget) -> &'static str {
-    let Some(column) = table.columns.iter().find(|column| column.name == target.name) else { return "squared_error" };
+/// Guesses the task from the target's type and number of distinct values.
+fn guess_task(table: &TableSummary, target: &ProposedTarget) -> &'static str {
+    let Some(column) = table.columns.iter().find(|column| column.name == target.name) else { return "regression" };
     let is_count = column.is_integer() && target.classes.len() > MAX_INTEGER_CLASSES;
     let is_fractional = column.data_type.starts_with("float") || column.data_type.starts_with("decimal");
     match target.classes.len() {
         2 => "binary",
         // The list of classes is empty if the target has too many distinct values.
-        0 | 1 => "squared_error",
-        _ if is_count || is_fractional => "squared_error",
+        0 | 1 => "regression",
+        _ if is_count || is_fractional => "regression",
         _ => "multiclass",
     }
 }
@@ -515,7 +515,7 @@ mod tests {
             "  ignore: [note]  # a guess",
             "  # time: sold  # a guess",
             "  - date_parts: {columns: sold, parts: [month, day_of_week, hour]}",
-            "train: {algorithm: gradient_boosting, objective: squared_error, early_stopping: {rounds: 30}}",
+            "train: {algorithm: gradient_boosting, task: regression, early_stopping: {rounds: 30}}",
         ] {
             assert!(text.contains(line), "{line}\n{text}");
         }

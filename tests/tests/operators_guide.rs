@@ -21,8 +21,9 @@ use sheaf_tests::process::POLL_INTERVAL;
 use sheaf_tests::write_parts;
 
 const PAGE: &str = include_str!("../../docs/operations/operators-guide.md");
+const RELEASE_PAGE: &str = include_str!("../../docs/releases/0.3.0.md");
 const MACHINES: [&str; 8] = ["admin", "c1", "c2", "c3", "c4", "w1", "w2", "laptop"];
-/// The only section that does not continue from the previous one, because it starts from an earlier release's state.
+/// The section of the release's page, which starts from an earlier release's state.
 const EARLIER_RELEASE_SECTION: &str = "Upgrading from numeric version 8 or earlier";
 /// The time that one command may take, including a loop that waits for a process.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -43,9 +44,9 @@ struct GuideStep {
     commands: Vec<String>,
 }
 
-/// Returns the heading and the text of each section of the page.
-fn list_sections() -> Vec<(&'static str, &'static str)> {
-    let sections = PAGE.split("\n##").skip(1).map(|section| section.split_once('\n').unwrap());
+/// Returns the heading and the text of each section of a page.
+fn list_sections(page: &'static str) -> Vec<(&'static str, &'static str)> {
+    let sections = page.split("\n##").skip(1).map(|section| section.split_once('\n').unwrap());
     sections.map(|(heading, text)| (heading.trim_start_matches(['#', ' ']), text)).collect()
 }
 
@@ -201,7 +202,7 @@ impl GuideCluster {
 
     /// Runs all commands of a section, and returns their number.
     fn run_section(&mut self, heading: &str) -> usize {
-        let section = list_sections().into_iter().find(|(found, _)| *found == heading);
+        let section = [PAGE, RELEASE_PAGE].into_iter().flat_map(list_sections).find(|(found, _)| *found == heading);
         let (_, text) = section.unwrap_or_else(|| panic!("the guide has no section `{heading}`"));
         let commands_before = self.commands_run;
         for step in parse_steps(text) {
@@ -255,7 +256,7 @@ fn list_field(array: &Value, key: &str) -> Vec<Value> {
 fn a_cluster_keeps_its_jobs_through_scaling_upgrading_and_restoring() {
     let mut cluster = GuideCluster::new(10);
     let mut original_id = Value::Null;
-    for (heading, _) in list_sections().into_iter().filter(|(heading, _)| *heading != EARLIER_RELEASE_SECTION) {
+    for (heading, _) in list_sections(PAGE) {
         cluster.run_section(heading);
         match heading {
             "Checking the cluster" => original_id = cluster.assert_voters(&[1, 2, 3]),

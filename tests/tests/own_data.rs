@@ -35,7 +35,7 @@ fn generated_job_for_several_tables_runs_unchanged() {
         "  positive: \"yes\"",
         "\"customers\".\"visits\"",
         "columns: at, parts:",
-        "objective: binary",
+        "task: binary",
     ] {
         assert!(text.contains(line), "{line}\n{text}");
     }
@@ -55,9 +55,9 @@ fn generated_jobs_for_ten_kinds_of_tables_run_unchanged() {
     /// init`.
     type Case = (&'static str, &'static str, fn(usize) -> String, &'static str);
     let cases: [Case; 10] = [
-        ("two.csv", "x,label", |n| format!("{},{}", n % 7, n % 2), "objective: binary"),
+        ("two.csv", "x,label", |n| format!("{},{}", n % 7, n % 2), "task: binary"),
         ("words.tsv", "x\tchurn", |n| format!("{}\t{}", n % 7, ["no", "yes"][n % 2]), "positive: \"yes\""),
-        ("three.csv", "x|class", |n| format!("{}|k{}", n % 7, n % 3), "objective: multiclass"),
+        ("three.csv", "x|class", |n| format!("{}|k{}", n % 7, n % 3), "task: multiclass"),
         ("commas.csv", "x;Unit Cost", |n| format!("{};{n},5", n % 7), "target: \"Unit Cost\"  # a guess"),
         ("gaps.csv", "x,price", |n| format!("{},{}", n % 7, ["NA", "1.5", "2.5", "4"][n % 4]), "IS NOT NULL"),
         ("keyed.csv", "id,x,price", |n| format!("{n},{},{n}.5", n % 7), "key: id  # a guess"),

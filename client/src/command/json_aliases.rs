@@ -112,11 +112,11 @@ mod tests {
 
     #[test]
     fn every_alias_is_documented() {
-        let page = include_str!("../../../docs/reference/cli.md");
+        let page = include_str!("../../../docs/releases/0.3.0.md");
         let (_, table) = page.split_once("### Deprecated JSON keys").expect("the page has the section");
         for (_, old, new) in RESULT_KEY_ALIASES.iter().chain(COMMAND_KEY_ALIASES) {
             let is_documented = table.lines().any(|row| row.contains(&format!("`{old}`")) && row.contains(&format!("`{new}`")));
-            assert!(is_documented, "add `{old}` and `{new}` to the deprecated JSON keys in docs/reference/cli.md");
+            assert!(is_documented, "add `{old}` and `{new}` to the deprecated JSON keys in docs/releases/0.3.0.md");
         }
     }
 }
