@@ -103,19 +103,19 @@ pub fn replace_tables(job: &mut Job, tables: &[(String, String)]) -> Result<Vec<
     Ok(roots)
 }
 
-/// If the job is a forecast, returns warnings about the series that do not fit its calendar.
+/// If the job is a forecast, returns warnings about the series that are skipped or do not fit its calendar.
 pub async fn check_series(
     job: &Job,
     execution: &ExecutionContext,
     scratch: &Path,
     now_ns: i64,
 ) -> Result<Vec<String>, CommandError> {
-    let Some((settings, survey_job)) = job.calendar_settings().zip(job.survey_job(&SurveyPurpose::Check)) else {
+    let Some((settings, survey_job)) = job.survey_settings().zip(job.survey_job(&SurveyPurpose::Check)) else {
         return Ok(Vec::new());
     };
     let planned = sheaf_dataflow::plan::plan(&survey_job, execution, now_ns).await?;
     let dataset = prepare_locally(&planned, execution, &scratch.join("survey").to_string_lossy()).await?;
-    Ok(read_survey(dataset, &execution.stores).await?.list_warnings(settings))
+    Ok(read_survey(dataset, &execution.stores).await?.list_warnings(settings).map_err(ExecutionError::from)?)
 }
 
 /// Parses `text` as a value of the same type as `current`.

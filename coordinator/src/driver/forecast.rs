@@ -52,8 +52,10 @@ pub(super) async fn prepare_and_check(
     }
     let mut forecast_job = if job.model.is_none() { Some(Box::new(resolve(driver, job, &series).await?)) } else { None };
     let survey = Box::pin(check_series(driver, forecast_job.as_deref().unwrap_or(job))).await?;
-    if let Some(method) = forecast_job.as_mut().and_then(|job| job.forecast.as_mut()?.examples.method.as_mut()) {
-        method.season_reliability = survey.pool_season_reliability();
+    if let Some(forecast) = forecast_job.as_mut().and_then(|job| job.forecast.as_mut()) {
+        let settings = &mut forecast.examples;
+        settings.method.iter_mut().for_each(|method| method.season_reliability = survey.pool_season_reliability());
+        settings.events.iter_mut().for_each(|events| events.shared_peaks = survey.list_shared_peaks());
     }
     let (plan, dataset) = prepare_as(driver, DatasetRole::Examples, forecast_job.as_deref().unwrap_or(job)).await?;
     if plan.dataset.source != planned.dataset.source {

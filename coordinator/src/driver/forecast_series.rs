@@ -53,10 +53,10 @@ pub(super) async fn resolve_calendar(
 
 /// If the job is a forecast, warns about gaps, ended series, other frequencies, and the rows that its backtests leave out.
 pub(super) async fn check_series(driver: &mut JobDriver, job: &Job) -> Result<SeriesSurvey, ExecutionError> {
-    let Some(settings) = job.calendar_settings() else { return Ok(SeriesSurvey(Vec::new())) };
+    let Some(settings) = job.survey_settings() else { return Ok(SeriesSurvey(Vec::new())) };
     let role = DatasetRole::Survey(driver.phase_number);
     let survey = run_survey(driver, job, role, SurveyPurpose::Check).await?;
-    for warning in survey.list_warnings(settings) {
+    for warning in survey.list_warnings(settings)? {
         driver.warn(warning);
     }
     Ok(survey)

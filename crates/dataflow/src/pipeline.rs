@@ -194,7 +194,9 @@ impl PipelineFitter {
         let mut names: Vec<String> =
             self.feature_schema.features().filter(|c| is_encodable(&c.kind)).map(|c| c.name.clone()).collect();
         if self.is_forecast {
-            names.extend(SCALING_COLUMNS.map(String::from));
+            // The examples of a job from before version 0.6 have no limits.
+            let is_prepared = |name: &String| self.inputs.iter().any(|(input, _)| input == name);
+            names.extend(SCALING_COLUMNS.map(String::from).into_iter().filter(is_prepared));
         }
         let used_columns = names.iter().chain(&self.raw_columns).cloned();
         let steps = run::prune_steps(&fit_statistics::to_fitted_steps(&self.steps), &self.inputs, used_columns);

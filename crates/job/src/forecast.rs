@@ -11,7 +11,7 @@ use sheaf_learn::model::forecast::ForecastModel;
 use sheaf_numeric::time_series::FEATURE_NAMES;
 use sheaf_numeric::time_series::robust::EXTRA_FEATURE_NAMES;
 use sheaf_table_spec::forecast::{
-    CALENDAR_NAMES, DATE_FEATURES, EXAMPLES_FUNCTION, ExampleSelection, ExampleSettings, NUMBER_NAMES,
+    CALENDAR_NAMES, DATE_FEATURES, EXAMPLES_FUNCTION, ExampleSelection, ExampleSettings, NUMBER_NAMES, ORIGINAL_NUMBERS,
 };
 use sheaf_table_spec::{ColumnRoles, LabelUse, SqlDialect, TableSpec, quote_literal};
 
@@ -152,7 +152,10 @@ impl ForecastSpec {
         for (index, column) in self.known.iter().enumerate() {
             outputs.push(format!("__example['known_{index}'] AS {}", quote(column)));
         }
-        let generated = ["step", "phase"].into_iter().chain(NUMBER_NAMES).chain(FEATURE_NAMES);
+        // If a job of an earlier release is trained again, the newer columns must not become its features.
+        let has_all_numbers = self.examples.events.is_some() || self.examples.selection == ExampleSelection::Future;
+        let numbers = NUMBER_NAMES.into_iter().take(if has_all_numbers { NUMBER_NAMES.len() } else { ORIGINAL_NUMBERS });
+        let generated = ["step", "phase"].into_iter().chain(numbers).chain(FEATURE_NAMES);
         let generated = generated.chain(self.calendar_names().iter().copied());
         outputs.extend(generated.map(|field| format!("__example['{field}'] AS {COLUMN_PREFIX}{field}")));
         if self.examples.method.is_some() {

@@ -115,12 +115,24 @@ pub(crate) fn read_series(args: &[ArrayRef]) -> Result<(ExampleSettings, String,
     let values = cast(&args[3], &DataType::Float64)?;
     let values = values.as_primitive::<Float64Type>().iter().map(|value| value.filter(|value| !value.is_nan())).collect();
     let known = args[4..].iter().map(read_covariate).collect::<Result<Vec<_>>>()?;
+    let label_columns = args[4..].iter().filter(|column| settings.events.is_some() && !is_covariate(column));
+    let labels = label_columns.map(read_labels).collect::<Result<Vec<_>>>()?;
     let seed = physical_row_id(EXAMPLES_FUNCTION, &name, 0);
-    Ok((settings, name, SeriesRows { times: times.values().to_vec(), values, known, seed, table_end }))
+    Ok((settings, name, SeriesRows { times: times.values().to_vec(), values, known, labels, seed, table_end }))
+}
+
+fn is_covariate(column: &ArrayRef) -> bool {
+    column.data_type().is_numeric() || *column.data_type() == DataType::Boolean
+}
+
+/// Returns a hash of each value that an `f64` holds exactly.
+fn read_labels(column: &ArrayRef) -> Result<Vec<f64>> {
+    let to_code = |text: String| (physical_row_id(EXAMPLES_FUNCTION, &text, 0) >> 76) as f64;
+    (0..column.len()).map(|row| Ok(to_code(array_value_to_string(column, row)?))).collect()
 }
 
 fn read_covariate(column: &ArrayRef) -> Result<Vec<f64>> {
-    if !column.data_type().is_numeric() && *column.data_type() != DataType::Boolean {
+    if !is_covariate(column) {
         return Ok(vec![f64::NAN; column.len()]);
     }
     let numbers = cast(column, &DataType::Float64)?;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use sheaf_errors::JobError;
-use sheaf_table_spec::forecast::{ExampleSettings, SURVEY_FUNCTION, SeriesFact, SurveyPurpose};
+use sheaf_table_spec::forecast::{ExampleSelection, ExampleSettings, SURVEY_FUNCTION, SeriesFact, SurveyPurpose};
 use sheaf_table_spec::{ColumnRoles, TableSpec, quote_literal};
 
 use super::quote;
@@ -19,6 +19,13 @@ impl Job {
     /// Returns the settings of a forecast that has a calendar. Those of earlier releases have none.
     pub fn calendar_settings(&self) -> Option<&ExampleSettings> {
         self.forecast.as_ref().map(|forecast| &forecast.examples).filter(|settings| settings.calendar.is_some())
+    }
+
+    /// Returns the settings of a forecast whose series are checked by a survey. Without a calendar, it only counts those that a
+    /// prediction skips.
+    pub fn survey_settings(&self) -> Option<&ExampleSettings> {
+        let settings = &self.forecast.as_ref()?.examples;
+        (settings.calendar.is_some() || settings.selection == ExampleSelection::Future).then_some(settings)
     }
 
     /// For a forecast, returns the job whose rows are the totals of a survey of the series.

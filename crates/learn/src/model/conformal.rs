@@ -146,7 +146,7 @@ impl ModelKind for ConformalModel {
     fn create_scorer(&self, simd: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         let inputs = ScaleInputs::new(schema, schema);
         // An ensemble appends the number of the member to each name.
-        let [.., floor_name] = SCALING_COLUMNS;
+        let [_, _, floor_name, ..] = SCALING_COLUMNS;
         let floor_column = schema.features.iter().position(|feature| feature.name.starts_with(floor_name));
         Box::new(ConformalScorer {
             point: self.model.kind().create_scorer(simd, schema),

@@ -15,8 +15,12 @@ use sheaf_numeric::simd::SimdLevel;
 
 use super::Model;
 
-/// The columns of the formula `max(level + scale * prediction, floor)`. A missing floor has no effect.
-pub const SCALING_COLUMNS: [&str; 3] = ["forecast_level", "forecast_scale", "forecast_floor"];
+/// The columns of the formula `max(clamp(level + scale * prediction, lower_limit, upper_limit), floor)`. A missing floor or
+/// limit has no effect. The limits keep the inner model from adding an event that the level already contains.
+pub const SCALING_COLUMNS: [&str; 5] =
+    ["forecast_level", "forecast_scale", "forecast_floor", "forecast_lower_limit", "forecast_upper_limit"];
+/// Models from before version 0.6 have only this many.
+const COLUMNS_WITHOUT_LIMITS: usize = 3;
 
 /// A regression model that was fitted to the scaled values of many series.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -32,7 +36,10 @@ pub struct ForecastModel {
 
 /// Returns the features that the inner model reads.
 pub fn without_scaling_columns(schema: &EncodedSchema) -> EncodedSchema {
-    let count = schema.features.len().saturating_sub(SCALING_COLUMNS.len());
+    // An ensemble appends the number of the member to each name.
+    let [.., last_name] = SCALING_COLUMNS;
+    let has_limits = schema.features.last().is_some_and(|feature| feature.name.starts_with(last_name));
+    let count = schema.features.len().saturating_sub(if has_limits { SCALING_COLUMNS.len() } else { COLUMNS_WITHOUT_LIMITS });
     EncodedSchema { features: schema.features[..count].to_vec(), classes: Vec::new() }
 }
 
@@ -40,6 +47,7 @@ struct ForecastScorer {
     inner: Box<dyn ModelScorer>,
     /// The number of features of the inner model.
     features: usize,
+    scaling_columns: usize,
     shrinkage: Option<f64>,
 }
 
@@ -48,17 +56,19 @@ impl ForecastScorer {
         shard.with_columns(shard.columns[..self.features].to_vec())
     }
 
-    fn read_scaling(&self, shard: &EncodedShard, row: usize) -> [f64; 3] {
-        std::array::from_fn(|index| shard.columns[self.features + index].number(row).unwrap_or(f64::NAN))
+    fn read_scaling(&self, shard: &EncodedShard, row: usize) -> [f64; SCALING_COLUMNS.len()] {
+        let columns = &shard.columns[self.features..][..self.scaling_columns];
+        std::array::from_fn(|index| columns.get(index).and_then(|column| column.number(row)).unwrap_or(f64::NAN))
     }
 
     fn unscale(&self, predictions: Vec<f64>, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let unscale_row = |(prediction, row): (f64, usize)| {
-            let [level, scale, floor] = self.read_scaling(shard, row);
+            let [level, scale, floor, lower_limit, upper_limit] = self.read_scaling(shard, row);
             let prediction = self.shrinkage.map_or(prediction, |shrinkage| prediction - shrinkage * prediction.clamp(-1.0, 1.0));
+            // Unlike `min` and `max`, these comparisons keep a missing forecast missing.
             let forecast = level + scale * prediction;
-            // Unlike `max`, this keeps a missing forecast missing.
-            if forecast < floor { floor } else { forecast }
+            let forecast = if forecast > upper_limit { upper_limit } else { forecast };
+            [lower_limit, floor].into_iter().fold(forecast, |forecast, bound| if forecast < bound { bound } else { forecast })
         };
         predictions.into_iter().zip(rows).map(unscale_row).collect()
     }
@@ -90,15 +100,17 @@ impl ModelKind for ForecastModel {
     }
 
     fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
-        check_shape(self.model.task() == PredictionTask::Regression && schema.features.len() >= SCALING_COLUMNS.len())?;
+        check_shape(self.model.task() == PredictionTask::Regression && schema.features.len() >= COLUMNS_WITHOUT_LIMITS)?;
         self.model.check(&without_scaling_columns(schema))
     }
 
     fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        let all_columns = schema.features.len();
         let schema = without_scaling_columns(schema);
         Box::new(ForecastScorer {
             inner: self.model.kind().create_scorer(simd_level, &schema),
             features: schema.features.len(),
+            scaling_columns: all_columns - schema.features.len(),
             shrinkage: self.shrinkage,
         })
     }

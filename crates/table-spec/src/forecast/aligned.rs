@@ -26,6 +26,8 @@ pub struct SeriesRows {
     pub values: Vec<Option<f64>>,
     /// The columns that are known in advance. A value that is missing or not a number is NaN.
     pub known: Vec<Vec<f64>>,
+    /// A code for each value of those of them that are not numbers.
+    pub labels: Vec<Vec<f64>>,
     /// A hash of the series' name, from which its origins are sampled.
     pub seed: u128,
     /// If absent periods are zero, the latest time at which any series has a value.

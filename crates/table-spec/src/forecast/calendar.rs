@@ -72,6 +72,11 @@ pub(super) fn locate_in_week(period: i64, slots_per_day: u16) -> (i64, u16) {
     ((period + 3 * day).div_euclid(7 * day), (period + 3 * day).rem_euclid(7 * day) as u16)
 }
 
+/// Returns the day of the year. A date has the same number in leap years and in others.
+pub(super) fn number_in_year(date: NaiveDate) -> u32 {
+    date.ordinal() + u32::from(!date.leap_year() && date.month() > 2)
+}
+
 impl OpeningHours {
     /// Returns the days from Monday to Friday.
     pub fn business_days() -> Self {
@@ -167,6 +172,15 @@ impl SeriesCalendar {
         [previous, next].map(|holiday| holiday.map_or((reach, 0), |(day, number)| (day.abs_diff(today), *number).min((reach, 0))))
     }
 
+    /// Returns a code for the last holiday and the next one, if they are at most `reach` days from a date, or else 0.
+    pub(super) fn encode_nearby_holidays(&self, date: NaiveDate, reach: u32) -> f64 {
+        let nearby = self.find_adjacent_holidays(date, reach + 1);
+        let [previous, next] = nearby.map(|(distance, number)| if distance <= reach { f64::from(number) } else { 0.0 });
+        // A day between two holidays of one name differs from such a holiday.
+        let is_holiday = nearby[0].0 == 0;
+        if is_holiday { -previous } else { previous * (self.holidays.len() + 1) as f64 + next }
+    }
+
     /// Returns the values of [`CALENDAR_NAMES`] for a forecast of `date`. Those that do not apply are 0.
     pub(super) fn compute_features(
         &self,
@@ -180,8 +194,7 @@ impl SeriesCalendar {
         let values = [
             applies(MIN_DAYS_FOR_MONTHS) * date.day(),
             applies(MIN_DAYS_FOR_MONTHS) * (u32::from(date.num_days_in_month()) - date.day()),
-            // A date has the same number in leap years and in others.
-            applies(MIN_DAYS_FOR_YEARS) * (date.ordinal() + u32::from(!date.leap_year() && date.month() > 2)),
+            applies(MIN_DAYS_FOR_YEARS) * number_in_year(date),
             u32::from(next.0 == 0),
             previous.min(next).1,
             next.0,

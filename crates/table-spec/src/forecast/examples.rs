@@ -5,7 +5,7 @@ use sheaf_numeric::time_series::{FEATURE_NAMES, ForecastOrigin, SeriesHistory, S
 
 use super::aligned::{AlignedSeries, SeriesRows};
 use super::calendar::CALENDAR_NAMES;
-use super::settings::{ExampleSelection, ExampleSettings};
+use super::settings::ExampleSettings;
 
 /// The bounds on a scaled target, which limit the influence of outliers. Known columns, such as promotions, can explain
 /// much larger jumps than the history can.
@@ -14,6 +14,9 @@ const MAX_EXPLAINED_TARGET: f64 = 100.0;
 /// With the robust features, the bound follows the series' largest change, so that rare orders keep their size. It is at
 /// least one of these, without and with known columns.
 const MIN_TARGET_BOUNDS: [f64; 2] = [5.0, 20.0];
+/// A forecast is implausible if it leaves the series' range by these fractions of the range's width and of its magnitude.
+const RANGE_MARGIN: f64 = 0.4;
+const MAGNITUDE_MARGIN: f64 = 0.2;
 
 /// One step of a forecast from one origin.
 pub struct ForecastExample {
@@ -31,8 +34,8 @@ pub struct ForecastExample {
     pub step: usize,
     /// The position of the period in the short season, such as the day of the week.
     pub phase: usize,
-    /// The values of `NUMBER_NAMES`. A forecast is `max(level + scale * scaled_target, floor)`.
-    pub numbers: [Option<f64>; 6],
+    /// The values of `NUMBER_NAMES`. A forecast is `max(level + scale * scaled_target, floor)`, within the limits.
+    pub numbers: [Option<f64>; 10],
     /// The values of [`FEATURE_NAMES`].
     pub features: [f32; FEATURE_NAMES.len()],
     /// The values of [`RobustFeatures::extra`], if the model has them.
@@ -41,30 +44,26 @@ pub struct ForecastExample {
     pub calendar: [f32; CALENDAR_NAMES.len()],
 }
 
-/// Returns the examples of a series, ordered by origin.
+/// Returns the examples of a series, ordered by origin. A survey reports the series that have none.
 ///
 /// # Errors
-/// Returns the end of a sentence about the series if its rows do not fit the frequency, or do not allow a forecast.
+/// Returns the end of a sentence about the series if its rows do not fit the frequency.
 pub fn build_examples(settings: &ExampleSettings, rows: &SeriesRows) -> Result<Vec<ForecastExample>, String> {
-    let Some(series) = AlignedSeries::new(settings, rows)? else {
-        return match settings.selection {
-            ExampleSelection::Future if rows.values.iter().any(Option::is_some) => {
-                Err("has values only outside the model's business days or hours; remove it, or train with `absent: missing`"
-                    .into())
-            }
-            ExampleSelection::Future => Err("has no observed value to forecast from; add its history, or remove its rows".into()),
-            _ => Ok(Vec::new()),
-        };
-    };
-    let mut pairs = series.select_pairs(settings, rows)?.into_iter().peekable();
+    let Some(series) = AlignedSeries::new(settings, rows)? else { return Ok(Vec::new()) };
+    let pairs = series.select_pairs(settings, rows)?;
     let seasons = series.list_seasons(settings);
     let is_explained = rows.has_known_columns() || series.calendar.is_some_and(|calendar| !calendar.holidays.is_empty());
     let mut history = SeriesHistory::new(seasons);
-    let mut robust_history = settings.method.map(|method| series.create_history(seasons, method.season_reliability, rows));
+    let shared_peaks = settings.events.as_ref().map_or(&[][..], |events| &events.shared_peaks);
+    let mut robust_history =
+        settings.method.map(|method| series.create_history(settings, method.season_reliability, shared_peaks, rows, &pairs));
+    let mut pairs = pairs.into_iter().peekable();
+    let mut range = [f64::INFINITY, f64::NEG_INFINITY];
     let mut latest_period = -1;
     let mut examples = Vec::with_capacity(pairs.len());
     for (number, start) in series.points.iter().enumerate() {
         let Some(value) = start.value else { continue };
+        range = [range[0].min(value), range[1].max(value)];
         // The history follows the wall clock, so it skips the hour that repeats when the clocks go back.
         if start.period > latest_period {
             latest_period = start.period;
@@ -79,14 +78,15 @@ pub fn build_examples(settings: &ExampleSettings, rows: &SeriesRows) -> Result<V
         while let Some((_, point)) = pairs.next_if(|(origin, _)| *origin == number) {
             // This differs from the step only across a clock change, where it can exceed the horizon.
             let lead = (point.period - latest_period).max(1) as usize;
-            let RobustFeatures { common: features, extra, largest_change } = match &robust_origin {
+            let RobustFeatures { common: features, extra, largest_change, max_correction } = match &robust_origin {
                 Some(origin) => origin.features(lead),
                 None => {
                     let common = origin.get_or_insert_with(|| ForecastOrigin::new(&history, settings.horizon)).features(lead);
-                    RobustFeatures { common, extra: Vec::new(), largest_change: 0.0 }
+                    RobustFeatures { common, extra: Vec::new(), largest_change: 0.0, max_correction: None }
                 }
             };
             let (level, scale) = choose_level_and_scale(&features, settings.predicts_ratio);
+            let margin = (RANGE_MARGIN * (range[1] - range[0])).max(MAGNITUDE_MARGIN * range[0].abs().max(range[1].abs()));
             let target = point.value;
             let scaled_target = target.map(|target| if scale > 0.0 { (target - level) / scale } else { 0.0 });
             examples.push(ForecastExample {
@@ -104,6 +104,10 @@ pub fn build_examples(settings: &ExampleSettings, rows: &SeriesRows) -> Result<V
                     scaled_target.map(|target| bound_target(target, settings, is_explained, largest_change)),
                     Some(history.seasonal_naive(lead)),
                     Some(history.naive_error()).filter(|error| *error > 0.0),
+                    max_correction.map(|correction| features.baseline - correction),
+                    max_correction.map(|correction| features.baseline + correction),
+                    Some(range[0] - margin),
+                    Some(range[1] + margin),
                 ],
                 features: features.values,
                 extra,

@@ -16,7 +16,7 @@ pub use aligned::SeriesRows;
 pub use calendar::{AbsentPeriods, CALENDAR_NAMES, DATE_FEATURES, OpeningHours, SeriesCalendar};
 pub use examples::{ForecastExample, build_examples};
 pub use frequency::{MAX_SEASON, SeriesFrequency};
-pub use settings::{ExampleSelection, ExampleSettings, ForecastMethod, MAX_HORIZON};
+pub use settings::{EventSettings, ExampleSelection, ExampleSettings, ForecastMethod, MAX_HORIZON};
 pub use survey::{FactTotal, SeriesFact, SeriesFacts, SeriesSizes, SeriesSurvey, SurveyPurpose, list_facts};
 
 /// The name of the window function. Its arguments are [`ExampleSettings`] as JSON, the series' name, the time, the value,
@@ -29,5 +29,19 @@ pub const EXAMPLES_FUNCTION: &str = "forecast_examples";
 /// the [`SurveyPurpose`] as JSON, and then those of [`EXAMPLES_FUNCTION`].
 pub const SURVEY_FUNCTION: &str = "forecast_survey";
 
-/// The names of [`ForecastExample::numbers`].
-pub const NUMBER_NAMES: [&str; 6] = ["level", "scale", "floor", "scaled_target", "naive", "naive_error"];
+/// The names of [`ForecastExample::numbers`]. The learner's forecast is kept between the limits, and a forecast outside the
+/// plausible range causes a warning.
+pub const NUMBER_NAMES: [&str; 10] = [
+    "level",
+    "scale",
+    "floor",
+    "scaled_target",
+    "naive",
+    "naive_error",
+    "lower_limit",
+    "upper_limit",
+    "plausible_min",
+    "plausible_max",
+];
+/// The number of the first names, which the jobs of all releases list in `columns.ignore`.
+pub const ORIGINAL_NUMBERS: usize = 6;

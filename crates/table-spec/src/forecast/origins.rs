@@ -5,7 +5,6 @@ use std::ops::Range;
 use sheaf_numeric::hash::salted_bits;
 
 use super::aligned::{AlignedSeries, OUT_OF_RANGE, SeriesPoint, SeriesRows};
-use super::grid::{format_time, to_local};
 use super::settings::{ExampleSelection, ExampleSettings};
 
 /// The number of the origin's point, and the period that is forecast.
@@ -24,7 +23,7 @@ impl AlignedSeries<'_> {
                 [sampled, self.backtest_pairs(cutoffs, horizon)].concat()
             }
             ExampleSelection::Latest => self.backtest_pairs(&[self.find_latest_cutoff(horizon)], horizon),
-            ExampleSelection::Future if rows.has_known_columns() => self.planned_pairs(horizon)?,
+            ExampleSelection::Future if rows.has_known_columns() => self.planned_pairs(horizon),
             ExampleSelection::Future => self.future_pairs(horizon)?,
         };
         pairs.sort_unstable_by_key(|(origin, target)| (*origin, target.position));
@@ -37,20 +36,11 @@ impl AlignedSeries<'_> {
         self.points[self.points.partition_point(|point| point.position + horizon <= end)].time
     }
 
-    /// Forecasts the rows after the last value.
-    fn planned_pairs(&self, horizon: usize) -> Result<Vec<ForecastPair>, String> {
+    /// Forecasts the rows within one horizon after the last value. A series that has ended has none.
+    pub(super) fn planned_pairs(&self, horizon: usize) -> Vec<ForecastPair> {
         let origin = self.last_observed();
-        let last = self.points[origin];
-        let planned = self.points[origin + 1..].iter().take_while(|point| point.position <= last.position + horizon);
-        let pairs: Vec<ForecastPair> = planned.map(|point| (origin, *point)).collect();
-        if pairs.is_empty() {
-            return Err(format!(
-                "has no values of `forecast.known` for the periods after {}; add a row with a null target for each period to \
-                 forecast, or remove the series",
-                format_time(to_local(self.grid.zone, last.time))
-            ));
-        }
-        Ok(pairs)
+        let end = self.points[origin].position + horizon;
+        self.points[origin + 1..].iter().take_while(|point| point.position <= end).map(|point| (origin, *point)).collect()
     }
 
     /// Forecasts the periods after the last value, except for those without a row in which the series is closed.

@@ -28,6 +28,9 @@ pub struct ExampleSettings {
     /// The settings of the robust features. Models from before version 0.5 have none, and keep their own features.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<ForecastMethod>,
+    /// The settings of events. Models from before version 0.6 have none, and their baseline knows neither events nor level shifts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub events: Option<EventSettings>,
     /// Whether the learner predicts a multiple of the baseline instead of a deviation, because it rejects negative targets.
     pub predicts_ratio: bool,
     /// The pairs of an origin and a later period that become examples.
@@ -46,6 +49,14 @@ pub struct ForecastMethod {
     pub series: u64,
     /// The reliability of the rough and the smooth part of each season over all series, in thousandths.
     pub season_reliability: [[u16; 2]; 2],
+}
+
+/// What all series together show about events.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EventSettings {
+    /// The ascending numbers of the periods in which many series had an unmarked peak or dip. Training fills them in.
+    pub shared_peaks: Vec<i64>,
 }
 
 /// The purpose of the examples, which determines their origins.

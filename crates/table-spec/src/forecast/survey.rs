@@ -3,9 +3,10 @@
 //! A window function lists the *facts* of each series, and SQL adds them up, so a survey is small for any table.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use sheaf_errors::JobError;
 use sheaf_numeric::time_series::robust::DEFAULT_RELIABILITY;
 
 use super::aligned::{AlignedSeries, SeriesRows};
@@ -19,6 +20,9 @@ const MINUTE: i64 = 60 * SECOND;
 /// A known number is unusual if it leaves its past range by these fractions of the range's width and of its magnitude.
 const RANGE_MARGIN: f64 = 0.25;
 const MAGNITUDE_MARGIN: f64 = 0.05;
+/// A peak is shared if this many series have it, and one in so many.
+const MIN_SHARING_SERIES: i64 = 3;
+const MAX_SERIES_PER_SHARER: i64 = 3;
 
 /// The purpose of a survey.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -63,6 +67,14 @@ pub enum SeriesFact {
     UnusualKnown,
     /// The number of forecasts for holidays that the series has rarely seen.
     RareHoliday,
+    /// The number of forecasts for periods in which many series have had a peak or a dip only once.
+    UnconfirmedPeak,
+    /// The series has what its forecast needs.
+    Forecastable,
+    /// The series is skipped, because it has no row with the known columns within one horizon of its last value.
+    Unplanned,
+    /// The series is skipped, because it has no value in an open period.
+    Unobserved,
     /// The time of the last forecast.
     ForecastEnd,
     /// The weight of the series in the reliability of the seasonal band that is the key, in millionths.
@@ -73,6 +85,10 @@ pub enum SeriesFact {
     Gap,
     /// The next value is due at the time that is the key.
     Due,
+    /// The series has an unmarked peak in the period whose number is the key.
+    Peak,
+    /// The same for a dip.
+    Dip,
 }
 
 /// The amount of each fact and key.
@@ -84,12 +100,13 @@ pub type SeriesFacts = BTreeMap<(SeriesFact, i64), i64>;
 /// Returns the end of a sentence about the series if it is checked and its rows do not fit the frequency.
 pub fn list_facts(settings: &ExampleSettings, purpose: &SurveyPurpose, rows: &SeriesRows) -> Result<SeriesFacts, String> {
     let times: Vec<i64> = rows.times.iter().zip(&rows.values).filter_map(|(time, value)| value.map(|_| *time)).collect();
-    let Some((first, last)) = times.first().zip(times.last()) else { return Ok(SeriesFacts::new()) };
     let mut facts = match purpose {
+        SurveyPurpose::Infer(_) if times.is_empty() => SeriesFacts::new(),
         SurveyPurpose::Infer(_) => describe_times(settings, &times),
         SurveyPurpose::Check => check_series(settings, rows, &times)?,
     };
     facts.retain(|_, amount| *amount != 0);
+    let Some((first, last)) = times.first().zip(times.last()) else { return Ok(facts) };
     facts.insert((SeriesFact::Values, 0), times.len() as i64);
     facts.insert((SeriesFact::End, 0), last.div_euclid(SECOND));
     facts.insert((SeriesFact::Span, 0), last / SECOND - first / SECOND);
@@ -125,13 +142,20 @@ fn describe_times(settings: &ExampleSettings, times: &[i64]) -> SeriesFacts {
 
 /// `times` are those of the rows that have a value.
 fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) -> Result<SeriesFacts, String> {
+    let is_future = settings.selection == ExampleSelection::Future;
     let Some(series) = AlignedSeries::new(settings, rows)? else {
-        return Ok(SeriesFacts::from([((SeriesFact::OutsideHours, 0), times.len() as i64)]));
+        let facts = [(SeriesFact::OutsideHours, times.len() as i64), (SeriesFact::Unobserved, i64::from(is_future))];
+        return Ok(facts.into_iter().map(|(fact, amount)| ((fact, 0), amount)).collect());
     };
-    let mut facts = SeriesFacts::new();
+    if is_future && rows.has_known_columns() && series.planned_pairs(settings.horizon).is_empty() {
+        return Ok(SeriesFacts::from([((SeriesFact::Unplanned, 0), 1)]));
+    }
+    let mut facts = SeriesFacts::from([((SeriesFact::Forecastable, 0), i64::from(is_future))]);
+    if settings.calendar.is_none() {
+        return Ok(facts);
+    }
     let last = series.points[series.last_observed()];
     let closures = series.find_closures()?;
-    let is_future = settings.selection == ExampleSelection::Future;
 
     let is_wanted = |row: &usize| rows.values[*row].is_some() || (is_future && rows.has_known_columns() && *row > last.row);
     let kept = series.points.iter().filter(|point| point.has_row && is_wanted(&point.row)).count();
@@ -151,11 +175,7 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
     counts.extend(
         series.observe_before(i64::MAX, settings, rows).map(|history| (SeriesFact::GrossErrors, history.count_gross_errors())),
     );
-    for (band, evidence) in (0_i64..).zip(series.measure_seasons(settings, rows).unwrap_or_default().into_iter().flatten()) {
-        let weight = 1e6 * evidence.weight();
-        facts.insert((SeriesFact::SeasonWeight, band), weight.round() as i64);
-        facts.insert((SeriesFact::SeasonCorrelation, band), (weight * evidence.correlation).round() as i64);
-    }
+    facts.extend(describe_seasons(&series, settings, rows));
 
     let backtest_start = match &settings.selection {
         ExampleSelection::History { cutoffs, .. } => cutoffs.first().copied(),
@@ -174,11 +194,27 @@ fn check_series(settings: &ExampleSettings, rows: &SeriesRows, times: &[i64]) ->
         let pairs = series.select_pairs(settings, rows)?;
         counts.push((SeriesFact::Closed, if rows.has_known_columns() { 0 } else { settings.horizon - pairs.len() }));
         counts.extend(check_known_columns(&series, rows, &pairs));
+        counts.push((SeriesFact::UnconfirmedPeak, series.count_unconfirmed_peaks(settings, &pairs)));
         counts.push((SeriesFact::RareHoliday, series.count_rare_holidays(pairs.iter().map(|(_, point)| point))));
         facts.extend(pairs.last().map(|(_, point)| ((SeriesFact::ForecastEnd, 0), point.time.div_euclid(SECOND))));
     }
     facts.extend(counts.into_iter().map(|(fact, count)| ((fact, 0), count as i64)));
     Ok(facts)
+}
+
+/// In training, returns the evidence about seasons and peaks that is pooled over all series.
+fn describe_seasons(series: &AlignedSeries<'_>, settings: &ExampleSettings, rows: &SeriesRows) -> SeriesFacts {
+    let mut facts = SeriesFacts::new();
+    let Some(mut history) = series.observe_training_periods(settings, rows) else { return facts };
+    for (band, evidence) in (0_i64..).zip(history.measure_seasons().into_iter().flatten()) {
+        let weight = 1e6 * evidence.weight();
+        facts.insert((SeriesFact::SeasonWeight, band), weight.round() as i64);
+        facts.insert((SeriesFact::SeasonCorrelation, band), (weight * evidence.correlation).round() as i64);
+    }
+    for (period, is_peak) in history.list_spikes() {
+        facts.insert((if *is_peak { SeriesFact::Peak } else { SeriesFact::Dip }, series.first_period + *period as i64), 1);
+    }
+    facts
 }
 
 /// Counts the forecasts whose known numbers are unlike those of the history.
@@ -297,8 +333,60 @@ impl SeriesSurvey {
         [[pool(0), pool(1)], [pool(2), pool(3)]]
     }
 
+    fn count_series(&self, fact: SeriesFact) -> i64 {
+        self.find(fact).map_or(0, |total| total.series)
+    }
+
+    /// Returns the ascending numbers of the periods in which many series had a peak, or many had a dip.
+    pub fn list_shared_peaks(&self) -> Vec<i64> {
+        let series = self.count_series(SeriesFact::End);
+        let spikes = self.list(SeriesFact::Peak).chain(self.list(SeriesFact::Dip));
+        let shared = spikes.filter(|spike| spike.series >= MIN_SHARING_SERIES && MAX_SERIES_PER_SHARER * spike.series >= series);
+        shared.map(|spike| spike.key).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     /// Returns the warnings of a survey that checked the series against these settings.
-    pub fn list_warnings(&self, settings: &ExampleSettings) -> Vec<String> {
+    ///
+    /// # Errors
+    /// Fails if every series is skipped.
+    pub fn list_warnings(&self, settings: &ExampleSettings) -> Result<Vec<String>, JobError> {
+        Ok([self.describe_skipped_series(settings)?, self.describe_misfits(settings)].concat())
+    }
+
+    fn describe_skipped_series(&self, settings: &ExampleSettings) -> Result<Vec<String>, JobError> {
+        let kinds = [SeriesFact::Forecastable, SeriesFact::Unplanned, SeriesFact::Unobserved];
+        let [forecastable, unplanned, unobserved] = kinds.map(|fact| self.count_series(fact));
+        let last_value = match self.find(SeriesFact::End).zip(settings.frequency) {
+            Some((end, frequency)) if forecastable == 0 && unplanned == 1 => {
+                let time = end.max * SECOND;
+                format_time(to_local(TimeGrid::new(frequency, settings.zone(), &[time]).zone, time))
+            }
+            _ => "their last value".to_owned(),
+        };
+        let reasons = [
+            (
+                SeriesFact::Unplanned,
+                format!("no values of `forecast.known` for the periods after {last_value}"),
+                "unless they have ended, add their latest values, and a row with a null target for each period to forecast",
+            ),
+            (SeriesFact::Unobserved, "no observed value to forecast from".to_owned(), "add their history, or remove their rows"),
+        ];
+
+        let mut warnings = Vec::new();
+        for (fact, reason, advice) in reasons {
+            let Some(FactTotal { series, label, .. }) = self.find(fact) else { continue };
+            let examples = format!("{series} of {} series, such as `{label}`", forecastable + unplanned + unobserved);
+            if forecastable == 0 {
+                return Err(
+                    JobError::at("forecast", format!("no series can be forecast: {examples}, have {reason}")).hint(advice)
+                );
+            }
+            warnings.push(format!("forecast: series that are skipped, because they have {reason}: {examples}; {advice}"));
+        }
+        Ok(warnings)
+    }
+
+    fn describe_misfits(&self, settings: &ExampleSettings) -> Vec<String> {
         let (Some(calendar), Some(frequency), Some(end)) = (&settings.calendar, settings.frequency, self.find(SeriesFact::End))
         else {
             return Vec::new();
@@ -347,7 +435,13 @@ impl SeriesSurvey {
         warn(
             SeriesFact::RareHoliday,
             "forecasts for holidays that the series has seen at most twice",
-            "their effect may be underestimated and their intervals too narrow, so add history or give similar ones one name",
+            "their effect may be misjudged and their intervals too narrow, so add history or give similar ones one name",
+        );
+        warn(
+            SeriesFact::UnconfirmedPeak,
+            "forecasts one season after a peak or dip that many series have seen only once",
+            "it is repeated unless an earlier season lacks it, so if that is wrong or its date moves, mark it in \
+             `forecast.holidays` or `forecast.known`",
         );
         warn(
             SeriesFact::GrossErrors,
@@ -362,7 +456,7 @@ impl SeriesSurvey {
         );
         warn(SeriesFact::Unchanged, "held-out rows that are left out of `mase`", "the series had never changed before them");
 
-        let without_forecast = end.series - self.find(SeriesFact::ForecastEnd).map_or(0, |total| total.series);
+        let without_forecast = self.count_series(SeriesFact::Forecastable) - self.count_series(SeriesFact::ForecastEnd);
         if self.find(SeriesFact::Closed).is_some() && without_forecast > 0 {
             warnings.push(format!(
                 "forecast: series that are closed for the whole horizon, and get no forecast: {without_forecast}; to reach their \

@@ -5,8 +5,8 @@ use sheaf_learn::registry;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_table_spec::SqlDialect;
 use sheaf_table_spec::forecast::{
-    AbsentPeriods, ExampleSelection, ExampleSettings, ForecastMethod, MAX_HORIZON, MAX_SEASON, OpeningHours, SeriesCalendar,
-    SeriesFrequency,
+    AbsentPeriods, EventSettings, ExampleSelection, ExampleSettings, ForecastMethod, MAX_HORIZON, MAX_SEASON, OpeningHours,
+    SeriesCalendar, SeriesFrequency,
 };
 
 use super::columns_schema;
@@ -70,6 +70,7 @@ pub fn read(
             is_validation_automatic: add_validation_period(job, horizon),
             ..ForecastMethod::default()
         }),
+        events: Some(EventSettings::default()),
         horizon,
         frequency: fields.get("frequency").and_then(|n| read_frequency(reader, n, &mut calendar)),
         calendar: Some(calendar),

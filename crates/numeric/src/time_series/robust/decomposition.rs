@@ -1,8 +1,9 @@
-//! Decomposition of a window of a series into the effects of its covariates, two seasons and a linear trend.
+//! Decomposition of a window of a series into the effects of its covariates and events, two seasons and a linear trend.
 
 use std::ops::Range;
 
 use super::covariates::{CovariateEffect, fit_effects};
+use super::events::FittedEvents;
 use super::moments::{RELATIVE_PRECISION, centroid, differences, mean, mean_magnitude, moving_averages, ratio, slope, square};
 use super::observations::SeriesObservations;
 use super::season::FittedSeason;
@@ -23,6 +24,10 @@ const MAX_LOG_FACTOR: f64 = 5.0;
 const MAX_ZERO_FRACTION: f64 = 0.3;
 /// The squared t-statistic at which the strength of a trend is one half.
 const TREND_SQUARED_T: f64 = 4.0;
+/// The number of changes over a season from which a young series can show that it is additive.
+const MIN_ADDITIVE_CHANGES: usize = 24;
+/// The prior mean and standard deviation of [`SeriesDecomposition::noise_exponent`].
+const NOISE_EXPONENT_PRIOR: [f64; 2] = [-0.25, 0.5];
 
 /// The parts of a series that change slowly.
 #[derive(Default)]
@@ -30,6 +35,7 @@ pub(super) struct SeriesDecomposition {
     pub window: Range<usize>,
     is_multiplicative: bool,
     covariates: Vec<CovariateEffect>,
+    pub events: FittedEvents,
     pub seasons: [FittedSeason; 2],
     pub zero_fraction: f64,
     /// The largest change over one period, and the mean absolute change over the short season.
@@ -40,6 +46,9 @@ pub(super) struct SeriesDecomposition {
     pub slope: f64,
     /// How clearly the slope differs from the drift that a random walk shows by chance, from 0 to 1.
     pub trend_strength: f64,
+    /// The noise of the adjusted values follows this power of the effect's factor: 0 if the noise of the series is proportional
+    /// to its season, and -1 if it is constant.
+    noise_exponent: f64,
 }
 
 impl SeriesDecomposition {
@@ -59,22 +68,32 @@ impl SeriesDecomposition {
         let season = series.seasons[0];
         let has_covariates = !series.covariates.is_empty();
         let is_positive = !values.iter().any(|value| *value <= 0.0);
+        let is_additive =
+            || has_additive_season(&values, season) || (series.calendar.is_some() && starts_additively(&values, season));
         let mut parts = Self {
             window: window.clone(),
-            is_multiplicative: is_positive && (has_covariates || !has_additive_season(&values, season)),
+            is_multiplicative: is_positive && (has_covariates || !is_additive()),
             zero_fraction: mean(values.iter().filter(|value| !value.is_nan()).map(|value| f64::from(*value == 0.0))),
             largest_change: differences(&values, 1).map(f64::abs).fold(0.0, f64::max),
             ..Self::default()
         };
 
+        let is_multiplicative = parts.is_multiplicative;
+        let linearize = |value: &f64| if is_multiplicative && !value.is_nan() { math::ln(*value) } else { *value };
         if has_covariates {
-            let linearize = |value: &f64| if is_positive && !value.is_nan() { math::ln(*value) } else { *value };
             let targets: Vec<f64> = values.iter().map(linearize).collect();
             let covariates: Vec<&[f64]> = series.covariates.iter().map(|covariate| &covariate[window.clone()]).collect();
             parts.covariates = fit_effects(&targets, &covariates, season);
-            for (value, period) in values.iter_mut().zip(window.clone()) {
-                *value = parts.covariate_effect(series, period).remove(*value);
-            }
+        }
+        if let Some(calendar) = &series.calendar {
+            let rest =
+                values.iter().zip(window.clone()).map(|(value, period)| linearize(value) - parts.sum_covariates(series, period));
+            let is_intermittent = parts.zero_fraction > MAX_ZERO_FRACTION;
+            parts.events =
+                FittedEvents::fit(series, calendar, window.clone(), rest.collect(), is_multiplicative, is_intermittent);
+        }
+        for (value, period) in values.iter_mut().zip(window.clone()) {
+            *value = parts.known_effect(series, period).remove(*value);
         }
         parts.clip_spikes(&mut values, series.seasons);
         parts.seasonal_change = mean(differences(&values, if values.len() > season { season } else { 1 }).map(f64::abs));
@@ -89,7 +108,31 @@ impl SeriesDecomposition {
         }
         parts.clip_spikes(&mut values, [1; 2]);
         parts.fit_trend(&values);
+        if is_multiplicative && series.calendar.is_some() {
+            parts.fit_noise_exponent(series, &values);
+        }
         parts
+    }
+
+    /// Regresses the relative size of the changes of the adjusted values on the logarithm of the factor.
+    fn fit_noise_exponent(&mut self, series: &SeriesObservations, values: &[f64]) {
+        let logarithms: Vec<f64> = self.window.clone().map(|period| math::ln(self.effect(series, period).factor)).collect();
+        let changes = logarithms.windows(2).zip(differences(values, 1)).filter(|(_, change)| !change.is_nan());
+        let (factors, sizes): (Vec<f64>, Vec<f64>) =
+            changes.map(|(pair, change)| ((pair[0] + pair[1]) / 2.0, change.abs())).unzip();
+        let center = mean(factors.iter().copied());
+        let typical = mean_magnitude(&sizes) + RELATIVE_PRECISION * mean_magnitude(values);
+
+        // A relative size has a variance of about 1.
+        let [prior, deviation] = NOISE_EXPONENT_PRIOR;
+        let products: f64 = factors.iter().zip(&sizes).map(|(factor, size)| (factor - center) * ratio(*size, typical)).sum();
+        let squares: f64 = factors.iter().map(|factor| square(factor - center)).sum();
+        self.noise_exponent = ((products + prior / square(deviation)) / (squares + 1.0 / square(deviation))).clamp(-1.0, 0.0);
+    }
+
+    /// Returns the relative noise of an adjusted value whose effect has this factor.
+    pub fn relative_noise(&self, factor: f64) -> f64 {
+        if self.noise_exponent == 0.0 { 1.0 } else { math::exp(self.noise_exponent * math::ln(factor)) }
     }
 
     fn fit_trend(&mut self, values: &[f64]) {
@@ -116,24 +159,37 @@ impl SeriesDecomposition {
         }
     }
 
-    /// Returns the effect of the seasons and the covariates.
+    /// Returns the effect of the seasons, the covariates and the events.
     pub fn effect(&self, series: &SeriesObservations, period: usize) -> SeasonalEffect {
         let [short, long] = self.seasons.each_ref().map(|season| season.deviations(period)[0]);
-        self.combine([short, long, self.covariate_deviation(series, period)])
+        self.combine([short, long, self.known_deviation(series, period)])
     }
 
     /// Returns the same without the shrinkage of the short season.
     pub fn full_effect(&self, series: &SeriesObservations, period: usize) -> SeasonalEffect {
         let [short, long] = self.seasons.each_ref().map(|season| season.deviations(period));
-        self.combine([short[1], long[0], self.covariate_deviation(series, period)])
+        self.combine([short[1], long[0], self.known_deviation(series, period)])
     }
 
-    pub fn covariate_effect(&self, series: &SeriesObservations, period: usize) -> SeasonalEffect {
-        self.combine([self.covariate_deviation(series, period)])
+    /// Returns the effect of the covariates and the events.
+    pub fn known_effect(&self, series: &SeriesObservations, period: usize) -> SeasonalEffect {
+        self.combine([self.known_deviation(series, period)])
     }
 
-    fn covariate_deviation(&self, series: &SeriesObservations, period: usize) -> f64 {
-        let sum: f64 = self.covariates.iter().zip(&series.covariates).map(|(effect, values)| effect.at(values[period])).sum();
+    /// If the baseline owns a rare event in the period, returns how clearly its effect differs from noise, from 0 to 1.
+    pub fn find_owned_event(&self, series: &SeriesObservations, period: usize) -> Option<f64> {
+        let events = self.events.at(series, period);
+        let trust = self.events.measure_trust(self.sum_covariates(series, period) + events.effect);
+        // An event without an effect must not keep the learner from predicting a new one in the same period.
+        (events.has_rare && (trust > 0.0 || !events.has_new)).then_some(trust)
+    }
+
+    fn sum_covariates(&self, series: &SeriesObservations, period: usize) -> f64 {
+        self.covariates.iter().zip(&series.covariates).map(|(effect, values)| effect.at(values[period])).sum()
+    }
+
+    fn known_deviation(&self, series: &SeriesObservations, period: usize) -> f64 {
+        let sum = self.sum_covariates(series, period) + self.events.at(series, period).effect;
         if self.is_multiplicative && sum != 0.0 { math::expm1(sum.clamp(-MAX_LOG_FACTOR, MAX_LOG_FACTOR)) } else { sum }
     }
 
@@ -160,4 +216,17 @@ fn has_additive_season(values: &[f64], season: usize) -> bool {
         }))
     };
     mean_error(false) + RELATIVE_PRECISION * averages[0] < 0.95 * mean_error(true)
+}
+
+/// Answers the same for a series that is too young for [`has_additive_season`], if its season is long.
+fn starts_additively(values: &[f64], season: usize) -> bool {
+    let pairs = || values.iter().zip(values.iter().skip(season)).filter(|(earlier, later)| !earlier.is_nan() && !later.is_nan());
+    if season < 2 || 2 * values.len() >= 5 * season || pairs().count() < MIN_ADDITIVE_CHANGES {
+        return false;
+    }
+    let [before, after] = [mean(pairs().map(|pair| *pair.0)), mean(pairs().map(|pair| *pair.1))];
+    let growth = (after / before).sqrt();
+    let additive_error = mean(pairs().map(|(earlier, later)| (later - earlier - (after - before)).abs()));
+    let proportional_error = mean(pairs().map(|(earlier, later)| (later / growth - earlier * growth).abs()));
+    additive_error + RELATIVE_PRECISION * before < 0.9 * proportional_error
 }

@@ -1,5 +1,7 @@
 //! The observations of a series, without gross errors such as a placeholder of 999,999.
 
+use super::events::EventCalendar;
+
 /// A value is a gross error if its magnitude exceeds the third largest one by this factor.
 const GROSS_ERROR_FACTOR: f64 = 50.0;
 /// The number of observations that are needed to tell a gross error from the launch of a product.
@@ -11,6 +13,8 @@ pub(super) struct SeriesObservations {
     pub seasons: [usize; 2],
     /// The values of each covariate in every period, including future ones.
     pub covariates: Vec<Vec<f64>>,
+    /// Models of version 0.5 have none. Their features know neither events nor level shifts, and their noise is proportional.
+    pub calendar: Option<EventCalendar>,
     /// The observed periods.
     pub periods: Vec<usize>,
     values: Vec<f64>,
@@ -21,8 +25,8 @@ pub(super) struct SeriesObservations {
 }
 
 impl SeriesObservations {
-    pub fn new(seasons: [usize; 2], covariates: Vec<Vec<f64>>) -> Self {
-        Self { seasons, covariates, ..Self::default() }
+    pub fn new(seasons: [usize; 2], covariates: Vec<Vec<f64>>, calendar: Option<EventCalendar>) -> Self {
+        Self { seasons, covariates, calendar, ..Self::default() }
     }
 
     pub fn push(&mut self, period: usize, value: f64) {

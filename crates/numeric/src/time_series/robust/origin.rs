@@ -4,6 +4,8 @@
 //! missing: a forecast that needs more history than there is equals the baseline.
 
 use super::decomposition::SeriesDecomposition;
+use super::events::EventCalendar;
+use super::level_shift::{LevelShift, find_level_shift};
 use super::moments::{RELATIVE_PRECISION, differences, mean, mean_magnitude, ratio, slope, square};
 use super::observations::SeriesObservations;
 use super::season::SeasonEvidence;
@@ -25,6 +27,11 @@ const AVERAGED_CYCLES: usize = 4;
 const MAX_AGE: usize = 8;
 /// The bound on a scaled deviation, which keeps outliers from dominating a linear model.
 const MAX_DEVIATION: f64 = 20.0;
+/// The bound on the learner's correction of an event that the baseline owns, in units of the scale: if its effect is beyond
+/// doubt, and if it is within the noise.
+const EVENT_CORRECTIONS: [f64; 2] = [0.25, 2.0];
+/// The fraction of its effect by which a rare event typically differs from its earlier occurrences.
+const EVENT_VARIATION: f64 = 0.15;
 
 /// Rounds a ratio to 16 binary places. This removes the rounding errors that depend on a series' unit, on which a tree
 /// could otherwise split.
@@ -42,6 +49,8 @@ pub struct RobustFeatures {
     pub extra: Vec<f32>,
     /// The largest change between consecutive periods so far, in units of the scale.
     pub largest_change: f64,
+    /// If the baseline owns an event in the period, the largest distance of the forecast from the baseline.
+    pub max_correction: Option<f64>,
 }
 
 /// The values of a series so far. Periods are numbered from 0, the first observation.
@@ -53,9 +62,10 @@ pub struct RobustHistory {
 
 impl RobustHistory {
     /// Creates an empty history. `priors` has the pooled reliabilities of each season's rough and smooth band. A covariate
-    /// needs a value or NaN for every period that is observed or forecast.
-    pub fn new(seasons: [usize; 2], priors: [[f64; 2]; 2], covariates: Vec<Vec<f64>>) -> Self {
-        Self { series: SeriesObservations::new(seasons, covariates), priors, parts: SeriesDecomposition::default() }
+    /// needs a value or NaN for every period that is observed or forecast, and so do the columns of the `calendar`. Without
+    /// one, the features are those of version 0.5.
+    pub fn new(seasons: [usize; 2], priors: [[f64; 2]; 2], covariates: Vec<Vec<f64>>, calendar: Option<EventCalendar>) -> Self {
+        Self { series: SeriesObservations::new(seasons, covariates, calendar), priors, parts: SeriesDecomposition::default() }
     }
 
     /// Appends an observation.
@@ -75,6 +85,13 @@ impl RobustHistory {
     pub fn measure_seasons(&mut self) -> [[SeasonEvidence; 2]; 2] {
         self.decompose();
         self.parts.seasons.each_ref().map(|season| season.evidence)
+    }
+
+    /// Returns the periods that stand out although nothing marks them, and whether they are peaks instead of dips. The history
+    /// needs at least one observation.
+    pub fn list_spikes(&mut self) -> &[(usize, bool)] {
+        self.decompose();
+        &self.parts.events.spikes
     }
 
     /// Summarizes a history that has at least one observation.
@@ -140,6 +157,11 @@ pub struct RobustOrigin<'a> {
     /// The recent observations without the effects of seasons and covariates, and their mean magnitude.
     recent: Vec<f64>,
     size: f64,
+    /// The mean relative noise of those observations.
+    noise: f64,
+    /// The first period after a recent level shift, or 0, and the long-term mean at the current level.
+    level_start: usize,
+    mean_level: f64,
     smoothers: SmootherEnsemble,
     /// The change per period of the baseline, and the short-term, medium-term and long-term one.
     drift: f64,
@@ -150,20 +172,52 @@ pub struct RobustOrigin<'a> {
     covariate_means: Vec<[f64; 2]>,
 }
 
+/// Returns the value `lag` periods before a period, unless it is from before `level_start` or contains an event.
+fn find_comparable(
+    series: &SeriesObservations,
+    parts: &SeriesDecomposition,
+    level_start: usize,
+    period: usize,
+    lag: usize,
+) -> f64 {
+    let is_comparable = period >= level_start + lag && parts.events.at(series, period - lag).is_ordinary();
+    if is_comparable { series.lagged(period, lag) } else { f64::NAN }
+}
+
 impl<'a> RobustOrigin<'a> {
     fn new(series: &'a SeriesObservations, parts: &'a SeriesDecomposition, horizon: usize) -> Self {
         let count = series.periods.len();
         let skipped = count.saturating_sub((2 * horizon).clamp(MIN_RECENT, MAX_RECENT));
         let adjust = |period: &usize| (*period, parts.effect(series, *period).remove(series.lagged(*period, 0)));
+        // An event that has ended says nothing about the level, even if the decomposition is too old to know its effect.
+        let is_new_event = |period: usize| parts.events.at(series, period).has_new;
+        let is_usable = |period: usize| period < parts.window.end || !is_new_event(period) || is_new_event(series.length());
+        let mut adjusted = series.periods[skipped..].iter().map(adjust).filter(|(_, value)| !value.is_nan());
+        let first = adjusted.next();
         let (periods, mut recent): (Vec<usize>, Vec<f64>) =
-            series.periods[skipped..].iter().map(adjust).filter(|(_, value)| !value.is_nan()).unzip();
+            first.into_iter().chain(adjusted.filter(|(period, _)| is_usable(*period))).unzip();
         parts.clip_spikes(&mut recent, [1; 2]);
 
-        let drift = parts.slope * (0.1 + 0.9 * parts.trend_strength) * count as f64 / (count + 2) as f64;
-        let earlier = (skipped > 0).then_some((parts.centroid.1 + drift * (periods[0] as f64 - parts.centroid.0), skipped));
+        // After a level shift, the earlier values move to the new level, or the learner would predict a return to the old one.
+        let shift = series.calendar.as_ref().and_then(|_| find_level_shift(&recent));
+        let shift = shift.filter(|shift| !is_new_event(periods[shift.start]));
+        let level_start = shift.map_or(0, |shift| periods[shift.start]);
+        let mut mean_level = parts.centroid.1;
+        let mut long_slope = parts.slope;
+        if let Some(LevelShift { start, change }) = shift {
+            recent[..start].iter_mut().for_each(|value| *value += change);
+            let window: Vec<usize> = parts.window.clone().collect();
+            let moves: Vec<f64> = window.iter().map(|period| if *period < level_start { change } else { 0.0 }).collect();
+            mean_level += mean(moves.iter().copied());
+            long_slope += slope(&window, &moves);
+        }
+
+        let drift = long_slope * (0.1 + 0.9 * parts.trend_strength) * count as f64 / (count + 2) as f64;
+        let earlier = (skipped > 0).then_some((mean_level + drift * (periods[0] as f64 - parts.centroid.0), skipped));
         let short = recent.len().saturating_sub(SHORT_TREND_PERIODS);
         let season = series.seasons[0];
-        let changes = periods.iter().rev().take(season).map(|period| series.lagged(*period, 0) - series.lagged(*period, season));
+        let lagged = |period: usize, lag: usize| find_comparable(series, parts, level_start, period, lag);
+        let changes = periods.iter().rev().take(season).map(|period| lagged(*period, 0) - lagged(*period, season));
         let covariate_means = series.covariates.iter().map(|values| {
             let values = periods.iter().map(|period| values[*period]);
             [mean(values.clone()), mean(values.map(f64::abs))]
@@ -172,9 +226,12 @@ impl<'a> RobustOrigin<'a> {
             series,
             parts,
             size: mean_magnitude(&recent),
+            noise: mean(periods.iter().map(|period| parts.relative_noise(parts.effect(series, *period).factor))),
+            level_start,
+            mean_level,
             smoothers: SmootherEnsemble::fit(&periods, &recent, drift, earlier),
             drift,
-            slopes: [slope(&periods[short..], &recent[short..]), slope(&periods, &recent), parts.slope],
+            slopes: [slope(&periods[short..], &recent[short..]), slope(&periods, &recent), long_slope],
             growth: mean(changes),
             covariate_means: covariate_means.collect(),
             recent,
@@ -188,15 +245,19 @@ impl<'a> RobustOrigin<'a> {
         let effect = parts.effect(series, period);
         let level = smoothers.level + self.drift * step as f64;
         let baseline = effect.apply(level);
-        let scale = self.scale(step, effect.factor);
+        let known_change = parts.known_effect(series, period).remove(baseline) - baseline;
+        let ordinary_scale = self.scale(step, effect.factor * (parts.relative_noise(effect.factor) / self.noise));
+        let event_trust = parts.find_owned_event(series, period);
+        let scale =
+            event_trust.map_or(ordinary_scale, |_| (square(ordinary_scale) + square(EVENT_VARIATION * known_change)).sqrt());
         let to_deviation = |forecast: f64| ratio(forecast - baseline, scale).clamp(-MAX_DEVIATION, MAX_DEVIATION);
 
         let [last, previous] = [1, 2].map(|lag| self.recent[self.recent.len().saturating_sub(lag)]);
-        let levels = [last, previous, smoothers.levels[2], smoothers.levels[4], parts.centroid.1];
+        let levels = [last, previous, smoothers.levels[2], smoothers.levels[4], self.mean_level];
         let trends = self.slopes.map(|slope| level + slope * step as f64);
         let lags = series.seasons.map(|season| self.seasonal_lags(season, step));
         let grown = lags[0][0] + self.growth * step.div_ceil(series.seasons[0]) as f64;
-        let forecasts = std::iter::once(series.lagged(period, step))
+        let forecasts = std::iter::once(self.lagged(period, step))
             .chain(levels.into_iter().chain(trends).map(|adjusted| effect.apply(adjusted)))
             .chain([parts.full_effect(series, period).apply(level), grown])
             .chain(lags.into_iter().flatten());
@@ -216,7 +277,8 @@ impl<'a> RobustOrigin<'a> {
         }
 
         let full_seasons = parts.seasons.iter().filter(|season| season.has_full_cycle()).count();
-        let known_effect = -to_deviation(parts.covariate_effect(series, period).remove(baseline));
+        let known_effect = -to_deviation(parts.known_effect(series, period).remove(baseline));
+        let [clear, doubtful] = EVENT_CORRECTIONS;
         let covariate_changes = series.covariates.iter().zip(&self.covariate_means).flat_map(|(values, [mean, size])| {
             [values[period - step], *mean].map(|reference| ratio(values[period] - reference, (size + values[period].abs()) / 2.0))
         });
@@ -225,7 +287,12 @@ impl<'a> RobustOrigin<'a> {
             common: StepFeatures { baseline, scale, values },
             extra: extra.into_iter().chain(covariate_changes).map(|value| round_ratio(value) as f32).collect(),
             largest_change: ratio(parts.largest_change, scale),
+            max_correction: event_trust.map(|trust| ordinary_scale * (doubtful + trust * (clear - doubtful))),
         }
+    }
+
+    fn lagged(&self, period: usize, lag: usize) -> f64 {
+        find_comparable(self.series, self.parts, self.level_start, period, lag)
     }
 
     /// Blends the recent change over `step` periods with the long-term change over a season.
@@ -244,8 +311,8 @@ impl<'a> RobustOrigin<'a> {
     fn seasonal_lags(&self, season: usize, step: usize) -> [f64; 3] {
         let origin = self.series.length() - 1;
         let lag = step.next_multiple_of(season);
-        let cycles: [f64; AVERAGED_CYCLES] = std::array::from_fn(|cycle| self.series.lagged(origin + step, lag + cycle * season));
+        let cycles: [f64; AVERAGED_CYCLES] = std::array::from_fn(|cycle| self.lagged(origin + step, lag + cycle * season));
         let average = if cycles.iter().all(|value| value.is_nan()) { f64::NAN } else { mean(cycles.into_iter()) };
-        [cycles[0], cycles[0] + self.series.lagged(origin, 0) - self.series.lagged(origin, lag), average]
+        [cycles[0], cycles[0] + self.lagged(origin, 0) - self.lagged(origin, lag), average]
     }
 }
