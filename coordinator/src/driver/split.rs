@@ -5,7 +5,7 @@ use sheaf_dataflow::{group_folds, stratification, time_quantiles};
 use sheaf_dataset::Dataset;
 use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{GroupFolds, Job, SplitSpec, Stratification, TimeSplit, format_time};
+use sheaf_job::{GroupFolds, Job, PeriodStart, SplitSpec, Stratification, TimeSplit, format_time};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_table_spec::feature_type::FeatureType;
@@ -41,25 +41,48 @@ async fn resolve_time_split(
     let resolved = match driver.enter_phase::<TimeSplit>("split", "by time").await? {
         Some(resolved) => resolved,
         None => {
-            let column = split.column.as_ref().or(job.columns.time.as_ref());
-            let mut request = time_quantiles::quantiles_request(
-                column.map_or("", String::as_str),
-                &dataset_plan.schema,
-                &split.quantile_probabilities(),
-            );
-            // The future rows of a forecast do not count as the most recent ones.
-            request.encoding.filter = job.forecast.as_ref().map(|forecast| forecast.observed_predicate());
-            let quantiles = phases::run_algorithm(driver, dataset, request.clone(), /* use_checkpoints */ false).await?.0;
-            let is_date_column =
-                request.encoding.columns.iter().any(|(name, ty)| Some(name) == column && *ty == FeatureType::Date);
-            let resolved = TimeSplit { is_date_column, ..split.clone() }
-                .resolve(&time_quantiles::read_quantiles(&request, quantiles)?, job.calendar_settings())?;
+            let resolved = compute_time_bounds(driver, job, split, dataset_plan, dataset).await?;
             driver.finish_phase(&resolved).await?;
             resolved
         }
     };
     driver.emit(WatchEvent::Note(v1::Note { text: describe_time_split(&resolved) }));
     Ok(SplitSpec::Time(resolved))
+}
+
+async fn compute_time_bounds(
+    driver: &mut JobDriver,
+    job: &Job,
+    split: &TimeSplit,
+    dataset_plan: &DatasetPlan,
+    dataset: &Dataset,
+) -> Result<TimeSplit, ExecutionError> {
+    let column = split.column.as_ref().or(job.columns.time.as_ref()).map_or("", String::as_str);
+    let request_quantiles = |split: &TimeSplit| {
+        let mut request = time_quantiles::quantiles_request(column, &dataset_plan.schema, &split.quantile_probabilities());
+        // The future rows of a forecast do not count as the most recent ones.
+        request.encoding.filter = job.forecast.as_ref().map(|forecast| forecast.observed_predicate());
+        request
+    };
+    let request = request_quantiles(split);
+    let is_date_column = request.encoding.columns.iter().any(|(name, ty)| name == column && *ty == FeatureType::Date);
+    let split = TimeSplit { is_date_column, ..split.clone() };
+    let output = phases::run_algorithm(driver, dataset, request.clone(), /* use_checkpoints */ false).await?.0;
+    let mut times = time_quantiles::read_quantiles(&request, output)?;
+
+    // A validation fraction is counted back from the rows before the test period, whose number may not be known yet.
+    let is_fraction = |start: &Option<PeriodStart>| matches!(start, Some(PeriodStart::Fraction(_)));
+    if is_fraction(&split.validation) && split.test.is_some() && !is_fraction(&split.test) {
+        let test_only = TimeSplit { validation: None, ..split.clone() }.resolve(&times, job.calendar_settings())?;
+        let count = time_quantiles::later_rows_request(&request, column, test_only.bounds.map_or(i64::MAX, |b| b.train_end));
+        let output = phases::run_algorithm(driver, dataset, count.clone(), /* use_checkpoints */ false).await?.0;
+        let later_fraction = time_quantiles::read_later_fraction(&count, output)?;
+
+        let request = request_quantiles(&TimeSplit { test: Some(PeriodStart::Fraction(later_fraction)), ..split.clone() });
+        let output = phases::run_algorithm(driver, dataset, request.clone(), /* use_checkpoints */ false).await?.0;
+        times = time_quantiles::read_quantiles(&request, output)?;
+    }
+    Ok(split.resolve(&times, job.calendar_settings())?)
 }
 
 /// Computes the per-class cut points of a stratified random split.
