@@ -3,6 +3,7 @@
 //! A job records each output in its directory before it stages files there. Whoever ends the job removes those files.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::JobId;
@@ -11,7 +12,6 @@ use sheaf_output::OutputTarget;
 use sheaf_proto::v1;
 use sheaf_storage::gc_roots::{JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
 use sheaf_storage::json_store::JsonStore;
-use sheaf_storage::retry::with_store_retries;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::clock::now;
@@ -24,6 +24,9 @@ pub(crate) const OUTPUTS_DIR: &str = "outputs";
 
 /// The subdirectories of a job that are deleted at its end. `exchange` holds the shuffle data of its queries.
 pub(crate) const INTERMEDIATE_DIRS: [&str; 3] = ["checkpoints", "prepared", "exchange"];
+
+/// The longest time for which one job's outputs delay the cleaning of the store. The next cleaning continues their removal.
+const OUTPUT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the stores through which an output location and its staging directories can be reached.
 pub type OutputAccess<'a> = &'a (dyn Fn(&str) -> Result<StoreRegistry, ExecutionError> + Sync);
@@ -59,7 +62,8 @@ pub(crate) async fn remove_staged_outputs(store: &JsonStore, job: &str, access: 
 /// Like [`remove_staged_outputs`], but only warns, because an output that is out of reach must not stop the cleaning of
 /// the store. Returns whether it succeeded.
 pub(crate) async fn try_remove_staged_outputs(store: &JsonStore, job: &str, access: OutputAccess<'_>) -> bool {
-    let Err(error) = remove_staged_outputs(store, job, access).await else { return true };
+    let removal = tokio::time::timeout(OUTPUT_CLEANUP_TIMEOUT, remove_staged_outputs(store, job, access)).await;
+    let Err(error) = removal.map_err(ExecutionError::internal).flatten() else { return true };
     tracing::warn!(code = %DiagnosticCode::CleanupFailed, job, %error, "could not remove the job's staged output files");
     false
 }
@@ -74,7 +78,7 @@ pub(crate) async fn end_job(store: &JsonStore, job: &str, reason: &str) -> Resul
     }
     for subdirectory in INTERMEDIATE_DIRS {
         let directory = store.location(&format!("jobs/{job}/{subdirectory}"));
-        with_store_retries(|| store.stores.delete_directory(&directory)).await?;
+        store.stores.delete_directory(&directory).await?;
     }
     store.remove(&format!("jobs/{job}/{RUNNING_FILE}")).await
 }
@@ -88,7 +92,7 @@ pub async fn end_jobs_of_cluster(
 ) -> Result<Vec<String>, ExecutionError> {
     let namespaces = shared.location(&tenancy::namespace_directory(""));
     let mut bases = vec![shared.base.clone()];
-    for name in with_store_retries(|| shared.stores.list_subdirectories(&namespaces)).await? {
+    for name in shared.stores.list_subdirectories(&namespaces).await? {
         bases.push(shared.location(&tenancy::namespace_directory(&name)));
     }
 

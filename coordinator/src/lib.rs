@@ -24,6 +24,7 @@ pub mod health;
 mod job_activity;
 pub mod job_events;
 pub mod job_log;
+mod keyed_slots;
 pub mod merge_pool;
 pub mod metrics;
 pub mod plan_cache;

@@ -12,7 +12,7 @@ use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_registry::models::model_name;
 use sheaf_registry::observation::ObservationLog;
 use sheaf_requests::trigger::{JobTrigger, TriggerCondition};
-use sheaf_storage::retry;
+use sheaf_storage::stores::StoreRegistry;
 use sheaf_storage::timestamp::format_rfc3339;
 
 use super::schedule::CronSchedule;
@@ -91,16 +91,31 @@ fn event_at(now_ms: i64, description: String) -> Option<TriggerEvent> {
     Some(TriggerEvent { now_ms, description, is_skipped: false })
 }
 
-impl ConditionEvaluator<'_> {
-    /// Returns the context through which the directories and models that the condition names are read.
-    async fn enter_namespace(&self) -> Result<CoordinatorContext, ExecutionError> {
-        tenancy::enter_namespace(self.context, tenancy::resolve_namespace(&self.trigger.namespace)).await
-    }
+/// Returns the context through which the directories and models that a trigger's condition names are read.
+async fn enter_namespace(context: &CoordinatorContext, trigger: &JobTrigger) -> Result<CoordinatorContext, ExecutionError> {
+    tenancy::enter_namespace(context, tenancy::resolve_namespace(&trigger.namespace)).await
+}
 
-    /// Returns the cursor of a new trigger. Past events are ignored, except for a threshold that is currently violated.
-    pub async fn initial_cursor(&self) -> Result<TriggerCursor, ExecutionError> {
+/// Lists a directory, skipping empty, hidden and unfinished files.
+async fn list_files(stores: &StoreRegistry, directory: &str) -> Result<FileListing, ExecutionError> {
+    let files = stores.list_entries(directory).await?.into_iter();
+    let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
+    Ok(files.map(|file| (file.name, file.bytes, file.modified_ms)).collect())
+}
+
+/// The position at which a new trigger starts, before any of it is stored.
+pub struct TriggerStart {
+    cursor: TriggerCursor,
+    /// The files that the watched directory already has.
+    listing: Option<FileListing>,
+}
+
+impl TriggerStart {
+    /// Finds the start of a trigger. Past events are ignored, except for a threshold that is currently violated.
+    pub async fn find(context: &CoordinatorContext, trigger: &JobTrigger) -> Result<Self, ExecutionError> {
+        let mut listing = None;
         let mut cursor = TriggerCursor::default();
-        match &self.trigger.condition {
+        match &trigger.condition {
             TriggerCondition::Schedule { cron, time_zone: zone, start_ms: from_ms, .. } => {
                 // Subtract 1 ms so that an occurrence exactly at the start time is included.
                 let first = CronSchedule::new(cron, zone)
@@ -110,26 +125,25 @@ impl ConditionEvaluator<'_> {
                     Some(first.ok_or_else(|| invalid_trigger(format!("the schedule `{cron}` has no future occurrence")))?);
             }
             TriggerCondition::FilesChanged { directory, .. } => {
-                let stores = self.enter_namespace().await?.execution.stores;
+                let stores = enter_namespace(context, trigger).await?.execution.stores;
                 // Reject glob patterns and regular files.
                 if directory.contains(['*', '?']) || stores.size(directory).await?.is_some_and(|bytes| bytes > 0) {
                     return Err(invalid_trigger(format!(
                         "{directory} is not a directory; specify the directory in which new files arrive"
                     )));
                 }
-                let (name, listing) = self.list_files(directory).await?;
-                cursor.files = Some(self.store_listing(&name, &listing).await?);
+                listing = Some(list_files(&stores, directory).await?);
             }
             // End times come from the log's clock, which an earlier leader may have advanced beyond this one's.
             TriggerCondition::JobSucceeded { .. } => {
-                let read = self.context.read(|jobs| {
+                let read = context.read(|jobs| {
                     let ended_now = jobs.0.ended_jobs.range((jobs.0.clock, JobId(String::new()))..);
                     (jobs.0.clock, ended_now.map(|(_, job)| job.clone()).collect())
                 });
                 cursor.processed_jobs = read.await?;
             }
             TriggerCondition::ThresholdViolated { model, .. } => {
-                let registry = self.enter_namespace().await?.registry;
+                let registry = enter_namespace(context, trigger).await?.registry;
                 let current = registry.resolve(model).await?.pinned_reference();
                 let history = ObservationLog::for_model(registry.json_store(), model_name(model));
                 let last = history.latest_number().await?;
@@ -147,6 +161,17 @@ impl ConditionEvaluator<'_> {
                     }
                 }
             }
+        }
+        Ok(Self { cursor, listing })
+    }
+}
+
+impl ConditionEvaluator<'_> {
+    /// Stores the files of a trigger's start, and returns its cursor.
+    pub async fn store_start(&self, start: TriggerStart) -> Result<TriggerCursor, ExecutionError> {
+        let TriggerStart { mut cursor, listing } = start;
+        if let Some(listing) = listing {
+            cursor.files = Some(self.store_listing(&self.name_listing(&listing)?, &listing).await?);
         }
         Ok(cursor)
     }
@@ -166,16 +191,7 @@ impl ConditionEvaluator<'_> {
         }
     }
 
-    /// Lists a directory, skipping empty, hidden and unfinished files. Also returns a name for the listing, derived
-    /// from its hash.
-    async fn list_files(&self, directory: &str) -> Result<(String, FileListing), ExecutionError> {
-        let stores = self.enter_namespace().await?.execution.stores;
-        let files = retry::with_store_retries(|| stores.list_entries(directory)).await?.into_iter();
-        let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
-        let listing: FileListing = files.map(|file| (file.name, file.bytes, file.modified_ms)).collect();
-        Ok((self.name_listing(&listing)?, listing))
-    }
-
+    /// Returns a name for a listing, derived from its hash.
     fn name_listing(&self, listing: &FileListing) -> Result<String, ExecutionError> {
         let hash = hash_bytes(&serde_json::to_vec(listing).map_err(ExecutionError::internal)?);
         Ok(format!("{}/files-{}", self.directory, &hash[..32]))
@@ -202,7 +218,10 @@ impl ConditionEvaluator<'_> {
         settle_ms: i64,
         cursor: &mut TriggerCursor,
     ) -> Result<Option<TriggerEvent>, ExecutionError> {
-        let ((name, listing), now_ms) = (self.list_files(directory).await?, now().0 as i64);
+        let stores = enter_namespace(self.context, self.trigger).await?.execution.stores;
+        let listing = list_files(&stores, directory).await?;
+        let name = self.name_listing(&listing)?;
+        let now_ms = now().0 as i64;
         // The wait restarts whenever the listing changes.
         let stable_since_ms = cursor
             .pending_listing
@@ -283,7 +302,7 @@ impl ConditionEvaluator<'_> {
         cooldown_ms: i64,
         cursor: &mut TriggerCursor,
     ) -> Result<Option<TriggerEvent>, ExecutionError> {
-        let registry = self.enter_namespace().await?.registry;
+        let registry = enter_namespace(self.context, self.trigger).await?.registry;
         let (history, now_ms) = (ObservationLog::for_model(registry.json_store(), model_name(model)), now().0 as i64);
         let last = history.latest_number().await?;
         if last == cursor.last_observation {

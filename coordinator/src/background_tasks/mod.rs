@@ -11,11 +11,14 @@ mod trigger_progress;
 mod triggers;
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use sheaf_alerts::webhook::AlertWebhook;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use crate::clock::now;
@@ -26,7 +29,7 @@ use crate::{driver, tenancy};
 pub use triggers::TriggerManager;
 pub(crate) use triggers::has_triggers;
 
-/// The time between two evaluations of the triggers.
+/// The time between two evaluations of a trigger.
 const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two garbage collections of the store.
 const GC_INTERVAL: Duration = Duration::from_secs(3600);
@@ -52,7 +55,7 @@ impl Default for BackgroundTaskOptions {
 
 /// Runs the background tasks until the future is dropped. Observations are polled only by a coordinator with a durable
 /// log.
-pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, triggers: &TriggerManager) -> Infallible {
+pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, triggers: &Arc<TriggerManager>) -> Infallible {
     let (observations, poll_interval) = (alerts::ObservationPoller::default(), options.poll_interval);
     let sender = alerts::AlertSender::default();
     let collect_garbage = || async {
@@ -77,9 +80,12 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
         };
         run_periodically(context, schedule.interval, DiagnosticCode::RecordNotSaved, "could not write a backup", save).await
     };
+    // Dropping the set stops the triggers.
+    let trigger_tasks = Mutex::new(JoinSet::new());
+    let trigger_interval = TRIGGER_INTERVAL.min(poll_interval);
     tokio::select! {
         never = back_up => never,
-        never = run_periodically(context, TRIGGER_INTERVAL.min(poll_interval), DiagnosticCode::TriggerBlocked, "could not evaluate triggers", || triggers.advance_all()) => never,
+        never = run_periodically(context, trigger_interval, DiagnosticCode::TriggerBlocked, "could not evaluate triggers", || triggers.start_tasks(&trigger_tasks, trigger_interval)) => never,
         never = run_periodically(context, poll_interval, DiagnosticCode::RecordUnreadable, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
         never = run_periodically(context, poll_interval, DiagnosticCode::AlertNotDelivered, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
         never = run_periodically(context, GC_INTERVAL, DiagnosticCode::CleanupFailed, "garbage collection of the store failed", collect_garbage) => never,

@@ -7,12 +7,18 @@
 //! Every change is a compare-and-set against the state that it was computed from. The leader can therefore evaluate the
 //! triggers from a copy in memory, and does not use the log while nothing is due.
 //!
+//! Each trigger has its own task, which reads the user's data without holding a lock, and with a time limit. Replacing or
+//! removing a trigger aborts its task.
+//!
 //! Each created namespace has its own trigger names, and all other namespaces share theirs. A trigger's key in the log
 //! is `NAME` if it was added outside a created namespace and that key was free, and otherwise `NAME/ID`.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use sheaf_alerts::alert::WebhookAlert;
 use sheaf_cluster::id::{JobId, Millis};
@@ -26,10 +32,11 @@ use sheaf_requests::job_request::JobRequest;
 use sheaf_requests::trigger::{FiringState, JobTemplate, JobTrigger, TriggerCondition, TriggerFiring, TriggerStatus};
 use sheaf_storage::timestamp::{format_rfc3339, now_ns};
 use tokio::sync::Mutex;
+use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::conditions::{ConditionEvaluator, TriggerCursor, corrupt_file_error, is_hidden};
+use super::conditions::{ConditionEvaluator, TriggerCursor, TriggerStart, corrupt_file_error, is_hidden};
 use super::key_value::{self, KeyValueChange, StoredValue};
 use super::trigger_progress::{TriggerProgress, name_progress_file};
 use super::{BackgroundTaskOptions, alerts};
@@ -54,6 +61,9 @@ const MAX_TRIGGERS: usize = 1000;
 /// The maximum number of state transitions per trigger and round: a job's end, a skipped event, a new event, and its
 /// submission.
 const MAX_TRANSITIONS_PER_ROUND: usize = 4;
+/// The time limit of a transition, which may list a directory or validate a job. A shorter deadline of the trigger's jobs
+/// replaces it. It doubles whenever it is exceeded, so that a transition that is only slow succeeds in the end.
+const INITIAL_TIME_LIMIT: Duration = Duration::from_secs(60);
 /// The number of firings retained per trigger.
 const MAX_FIRINGS: usize = 50;
 /// The maximum length of a message stored with a firing or a trigger, in characters.
@@ -97,6 +107,26 @@ impl TriggerState {
         alerts::qualify_name(self.created_namespace(), &self.status.trigger.name)
     }
 
+    /// Returns the time limit of a transition after the given number of consecutive timeouts.
+    fn time_limit(&self, timeouts: u32) -> Duration {
+        let deadline = self.status.trigger.deadline_ms.map_or(Duration::MAX, Duration::from_millis);
+        deadline.clamp(Duration::from_secs(1), INITIAL_TIME_LIMIT) * 2u32.saturating_pow(timeouts)
+    }
+
+    /// Returns the error of a transition that has exceeded its time limit.
+    fn timeout_error(&self, limit: Duration) -> ExecutionError {
+        let is_due = self.status.firings.last().is_some_and(|firing| firing.state == FiringState::Due);
+        let work = match &self.status.trigger.condition {
+            _ if is_due => format!("validating the job `{}`", self.job_name),
+            TriggerCondition::FilesChanged { directory, .. } => format!("listing {directory}"),
+            _ => "reading the store".to_owned(),
+        };
+        ExecutionError::internal(format!(
+            "{work} timed out after {} s, and is retried with more time; check for a slow store or a locked table",
+            limit.as_secs()
+        ))
+    }
+
     /// Returns whether only the end of a job can change this state.
     fn waits_for_job(&self) -> bool {
         self.status.error.is_none()
@@ -108,20 +138,45 @@ impl TriggerState {
     }
 }
 
-/// A trigger as the leader last read or wrote it.
+/// A trigger as its task last read or wrote it.
 struct CachedTrigger {
     stored: StoredValue<TriggerState>,
     /// The number of jobs that had ended in this term when the trigger last had nothing to do.
     idle_at_ended_jobs: Option<u64>,
+    /// The number of transitions in a row that have exceeded their time limit.
+    timeouts: u32,
 }
 
-/// The state that is carried from one round of evaluation to the next.
+/// The tasks of all triggers. One ends only with an error of the log.
+pub(super) type TriggerTasks = JoinSet<Result<Infallible, ExecutionError>>;
+
+/// The triggers that have a task.
 #[derive(Default)]
-struct EvaluationState {
-    /// The time at which stores were last polled.
-    last_poll: Option<Instant>,
-    /// The triggers by key, or `None` if they must be read from the log.
-    triggers: Option<BTreeMap<String, CachedTrigger>>,
+struct RunningTriggers {
+    /// The tasks by the key of their trigger.
+    tasks: BTreeMap<String, AbortHandle>,
+    /// Whether every trigger in the log has one.
+    is_complete: bool,
+}
+
+impl RunningTriggers {
+    /// Aborts the task of a trigger that is about to change. A new one then reads it from the log.
+    fn stop(&mut self, key: &str) {
+        if let Some(task) = self.tasks.remove(key) {
+            task.abort();
+        }
+        self.is_complete = false;
+    }
+}
+
+/// A request to add or replace a trigger.
+struct TriggerUpdate {
+    trigger: JobTrigger,
+    template: JobTemplate,
+    /// The name of the template's job, or the reason why the trigger cannot run it. A repeated request ignores that.
+    job_name: Result<String, ExecutionError>,
+    added_by: String,
+    request_key: Option<String>,
 }
 
 /// Manages and evaluates the triggers of a coordinator.
@@ -129,8 +184,8 @@ pub struct TriggerManager {
     context: CoordinatorContext,
     options: BackgroundTaskOptions,
     submit_locks: SubmitLocks,
-    /// Serializes changes to triggers.
-    update_lock: Mutex<EvaluationState>,
+    /// Serializes the changes of triggers in the log. Nothing that a user names is read while it is held.
+    update_lock: Mutex<RunningTriggers>,
     /// For each trigger ID, the last copy of its progress that this leader has saved.
     saved_progress: Mutex<BTreeMap<String, String>>,
 }
@@ -164,14 +219,46 @@ impl TriggerManager {
     /// Adds a trigger, or replaces the one with the same name. A repeated call with the same `request_key` changes
     /// nothing. The user `added_by` must be an editor in the trigger's namespace.
     pub async fn put(
-        &self,
+        self: &Arc<Self>,
         trigger: JobTrigger,
-        template: &JobTemplate,
+        template: JobTemplate,
         added_by: String,
         request_key: Option<String>,
     ) -> Result<TriggerStatus, ExecutionError> {
-        let mut evaluation = self.update_lock.lock().await;
-        evaluation.triggers = None;
+        let job_name = self.check_job(&trigger, &template).await;
+        let update = Arc::new(TriggerUpdate { trigger, template, job_name, added_by, request_key });
+        let mut start = None;
+        loop {
+            // The change is a separate task, so that a client disconnect cannot interrupt it.
+            let manager = Arc::clone(self);
+            let shared_update = Arc::clone(&update);
+            let change = tokio::spawn(async move { manager.apply_update(&shared_update, start).await });
+            if let Some(status) = change.await.map_err(ExecutionError::internal)?? {
+                return Ok(status);
+            }
+            start = Some(TriggerStart::find(&self.context, &update.trigger).await?);
+        }
+    }
+
+    /// Checks the locations and the code of a trigger's job, and returns its name.
+    async fn check_job(&self, trigger: &JobTrigger, template: &JobTemplate) -> Result<String, ExecutionError> {
+        let scope = tenancy::enter_namespace(&self.context, tenancy::resolve_namespace(&trigger.namespace)).await?;
+        let job = template.instantiate(now_ns()).map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
+        Self::check_output_locations(&scope, trigger, &job)?;
+        crate::validate::user_code::check_job_code(&scope, &job).await?;
+        Ok(job.name)
+    }
+
+    /// Writes a trigger to the log. Returns `None` instead if its condition is new and there is no `start`, which must be
+    /// found outside the lock.
+    async fn apply_update(
+        &self,
+        update: &TriggerUpdate,
+        start: Option<TriggerStart>,
+    ) -> Result<Option<TriggerStatus>, ExecutionError> {
+        let trigger = update.trigger.clone();
+        let added_by = update.added_by.clone();
+        let mut running = self.update_lock.lock().await;
         let mut others = key_value::scan_stored::<TriggerState>(&self.context, PREFIX).await?;
         let namespace = tenancy::resolve_namespace(&trigger.namespace).to_owned();
         let (scope, created) =
@@ -184,21 +271,19 @@ impl TriggerManager {
         let stored = previous_key.as_ref().and_then(|key| others.remove(key));
         let is_name_free = scope.namespace().is_none() && !others.contains_key(&trigger.name);
         let previous = stored.as_ref().map(|stored| &stored.value);
-        let Some(mut changes) = self.register_request(request_key).await? else {
+        let Some(mut changes) = self.register_request(update.request_key.clone()).await? else {
             // The trigger may have been removed since the first call.
             let removed = TriggerStatus { trigger, created_by: added_by, next_ms: None, error: None, firings: Vec::new() };
-            return Ok(previous.map_or(removed, |previous| previous.status.clone()));
+            return Ok(Some(previous.map_or(removed, |previous| previous.status.clone())));
         };
-        let job = template.instantiate(now_ns()).map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
-        Self::check_output_locations(&scope, &trigger, &job)?;
-        crate::validate::user_code::check_job_code(&scope, &job).await?;
-        let job_name = job.name;
+        let job_name = update.job_name.clone()?;
         validate_trigger(&trigger, &job_name, &others.into_values().map(|other| other.value).collect::<Vec<_>>())
             .map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
         let new_id = || alerts::qualify_name(scope.namespace(), &ulid::Ulid::new().to_string());
         let id = previous.map_or_else(new_id, |previous| previous.id.clone());
         let key =
             previous_key.unwrap_or_else(|| if is_name_free { trigger.name.clone() } else { format!("{}/{id}", trigger.name) });
+        running.stop(&key);
         let recovered = match previous {
             Some(previous) => self.save_or_recover_progress(previous).await?,
             None => None,
@@ -207,9 +292,12 @@ impl TriggerManager {
         // Keep the cursor if the condition is unchanged, so that no event is repeated or lost.
         let cursor = match previous.filter(|previous| previous.status.trigger.condition == trigger.condition) {
             Some(previous) => previous.cursor.clone(),
-            None => self.evaluator(&id, &trigger).initial_cursor().await?,
+            None => {
+                let Some(start) = start else { return Ok(None) };
+                self.evaluator(&id, &trigger).store_start(start).await?
+            }
         };
-        let json = record_format::encode_pretty(template)?.into_bytes();
+        let json = record_format::encode_pretty(&update.template)?.into_bytes();
         let hash = hash_bytes(&json);
         let file = format!("{}/job-{}.{}.json", trigger_directory(&id), ulid::Ulid::new(), &hash[..TEMPLATE_HASH_DIGITS]);
         self.context.registry.json_store().write_bytes(&file, json.into()).await?;
@@ -218,7 +306,11 @@ impl TriggerManager {
         let firings = previous.map(|previous| previous.status.firings.clone()).unwrap_or_default();
         let status = TriggerStatus { trigger, created_by: added_by, next_ms: cursor.next_ms, error: None, firings };
         let state = TriggerState { id, template: file, job_name, cursor, status };
-        Ok(self.commit(&key, stored.as_ref(), state, changes).await?.value.status)
+        let committed = self.commit(&key, stored.as_ref(), state, changes).await?;
+        if let Some(previous) = &stored {
+            self.delete_outdated_files(&previous.value, &committed.value).await;
+        }
+        Ok(Some(committed.value.status))
     }
 
     /// Returns the changes that record an idempotency key and forget the expired ones, or `None` if it is already
@@ -271,8 +363,7 @@ impl TriggerManager {
         caller: &Caller,
         request_key: Option<String>,
     ) -> Result<(), Status> {
-        let mut evaluation = self.update_lock.lock().await;
-        evaluation.triggers = None;
+        let mut running = self.update_lock.lock().await;
         let Some(mut changes) = self.register_request(request_key).await.map_err(internal_status)? else { return Ok(()) };
         let mut matches = key_value::scan_stored::<TriggerState>(&self.context, PREFIX).await.map_err(internal_status)?;
         matches.retain(|_, StoredValue { value: state, .. }| {
@@ -289,6 +380,7 @@ impl TriggerManager {
             return Err(Status::invalid_argument(message));
         }
         caller.require(state.namespace(), NamespaceRole::Editor)?;
+        running.stop(&key);
         let remove = async {
             let event = tenancy::describe_action(caller.name(), state.namespace(), AuditAction::TriggerRemoved, name);
             changes.push(access::build_audit_change(&self.context, event)?);
@@ -297,6 +389,7 @@ impl TriggerManager {
             key_value::compare_and_set(&self.context, vec![(key, Some(text))], changes).await
         };
         remove.await.map_err(internal_status)?;
+        drop(running);
         self.saved_progress.lock().await.remove(&state.id);
         self.delete_removed_triggers().await;
         Ok(())
@@ -320,30 +413,58 @@ impl TriggerManager {
         }
     }
 
-    /// Advances every trigger as far as currently possible.
-    pub(super) async fn advance_all(&self) -> Result<(), ExecutionError> {
-        let mut evaluation = self.update_lock.lock().await;
-        let should_poll = evaluation.last_poll.is_none_or(|time| time.elapsed() >= self.options.poll_interval);
-        evaluation.last_poll = should_poll.then(Instant::now).or(evaluation.last_poll);
-        // The copy is put back only after a round without errors, so a failed compare-and-set leads to a new read.
-        let mut triggers: BTreeMap<String, CachedTrigger> = match evaluation.triggers.take() {
-            Some(triggers) => triggers,
-            None => {
-                self.delete_removed_triggers().await;
-                let triggers = key_value::scan_stored(&self.context, PREFIX).await?;
-                triggers.into_iter().map(|(key, stored)| (key, CachedTrigger { stored, idle_at_ended_jobs: None })).collect()
-            }
-        };
-        for (key, trigger) in &mut triggers {
-            let label = trigger.stored.value.metric_label();
-            // Create the counters at zero, so that a Prometheus `rate` includes the first firing.
-            ["started", "refused", "skipped"]
-                .into_iter()
-                .for_each(|outcome| drop(self.context.metrics.background().firings.with_labels([label.as_str(), outcome])));
-            self.advance(key, trigger, should_poll).await?;
+    /// Starts a task for each trigger that has none. Returns the error of a task that has ended since the last call.
+    pub(super) async fn start_tasks(
+        self: &Arc<Self>,
+        tasks: &Mutex<TriggerTasks>,
+        interval: Duration,
+    ) -> Result<(), ExecutionError> {
+        let mut tasks = tasks.lock().await;
+        let mut running = self.update_lock.lock().await;
+        let mut outcome = Ok(());
+        while let Some(ended) = tasks.try_join_next() {
+            outcome = match ended {
+                Ok(Err(error)) => Err(error),
+                Err(error) if error.is_cancelled() => continue,
+                Err(panic) => Err(ExecutionError::internal(panic)),
+            };
+            running.is_complete = false;
         }
-        evaluation.triggers = Some(triggers);
-        Ok(())
+        if running.is_complete {
+            return outcome;
+        }
+
+        running.tasks.retain(|_, task| !task.is_finished());
+        for (key, stored) in key_value::scan_stored(&self.context, PREFIX).await? {
+            running.tasks.entry(key.clone()).or_insert_with(|| tasks.spawn(Arc::clone(self).run_trigger(key, stored, interval)));
+        }
+        running.is_complete = true;
+        drop(running);
+        self.delete_removed_triggers().await;
+        outcome
+    }
+
+    /// Advances one trigger once per `interval`. After a failed compare-and-set, the next task reads it again.
+    async fn run_trigger(
+        self: Arc<Self>,
+        key: String,
+        stored: StoredValue<TriggerState>,
+        interval: Duration,
+    ) -> Result<Infallible, ExecutionError> {
+        // Create the counters at zero, so that a Prometheus `rate` includes the first firing.
+        let label = stored.value.metric_label();
+        for outcome in ["started", "refused", "skipped"] {
+            drop(self.context.metrics.background().firings.with_labels([label.as_str(), outcome]));
+        }
+
+        let mut trigger = CachedTrigger { stored, idle_at_ended_jobs: None, timeouts: 0 };
+        let mut last_poll: Option<Instant> = None;
+        loop {
+            let should_poll = last_poll.is_none_or(|time| time.elapsed() >= self.options.poll_interval);
+            last_poll = should_poll.then(Instant::now).or(last_poll);
+            self.advance(&key, &mut trigger, should_poll).await?;
+            tokio::time::sleep(interval).await;
+        }
     }
 
     /// Advances one trigger as far as currently possible.
@@ -358,7 +479,10 @@ impl TriggerManager {
         trigger.idle_at_ended_jobs = None;
         for _ in 0..MAX_TRANSITIONS_PER_ROUND {
             let state = &trigger.stored.value;
-            let (next, alert) = match self.next_state(state, should_poll).await {
+            let limit = state.time_limit(trigger.timeouts);
+            let transition = tokio::time::timeout(limit, self.next_state(state, should_poll).boxed()).await;
+            trigger.timeouts = if transition.is_ok() { 0 } else { trigger.timeouts + 1 };
+            let (next, alert) = match transition.unwrap_or_else(|_| Err(state.timeout_error(limit))) {
                 Ok(transition) => transition,
                 Err(error) => {
                     if self.context.has_term_ended().await {
@@ -373,7 +497,12 @@ impl TriggerManager {
             }
             let alert = alert.map(|alert| alert.in_namespace(next.created_namespace()));
             let alert = alert.map(|alert| alerts::prepare_alert(&self.options, &alert)).transpose()?.flatten();
-            trigger.stored = self.commit(key, Some(&trigger.stored), next, alert.into_iter().collect()).await?;
+            // The lock keeps this task from being aborted while its entry is on the way to the log.
+            let guard = self.update_lock.lock().await;
+            let committed = self.commit(key, Some(&trigger.stored), next, alert.into_iter().collect()).await?;
+            drop(guard);
+            let previous = std::mem::replace(&mut trigger.stored, committed);
+            self.delete_outdated_files(&previous.value, &trigger.stored.value).await;
         }
         Ok(())
     }
@@ -382,8 +511,7 @@ impl TriggerManager {
         ConditionEvaluator { context: &self.context, trigger, directory: trigger_directory(id) }
     }
 
-    /// Commits a trigger's new state together with other `changes` if the log still has the `old` one, and deletes the
-    /// files that only the old state referenced.
+    /// Commits a trigger's new state together with other `changes` if the log still has the `old` one.
     async fn commit(
         &self,
         key: &str,
@@ -395,16 +523,20 @@ impl TriggerManager {
         let text = record_format::encode(&new)?;
         changes.push((key.clone(), Some(text.clone())));
         key_value::compare_and_set(&self.context, vec![(key, old.map(|old| old.text.clone()))], changes).await?;
+        Ok(StoredValue { value: new, text })
+    }
+
+    /// Deletes the files that only the old state of a trigger refers to.
+    async fn delete_outdated_files(&self, old: &TriggerState, new: &TriggerState) {
         let files = |state: &TriggerState| state.cursor.files.iter().chain([&state.template]).cloned().collect::<Vec<_>>();
-        for file in old.map(|old| files(&old.value)).unwrap_or_default() {
-            if !files(&new).contains(&file)
+        for file in files(old) {
+            if !files(new).contains(&file)
                 && let Err(error) = self.context.registry.json_store().remove(&file).await
                 && !self.context.has_term_ended().await
             {
                 warn!(code = %DiagnosticCode::CleanupFailed, file, %error, "could not delete an outdated file of a trigger; it will be removed with the trigger");
             }
         }
-        Ok(StoredValue { value: new, text })
     }
 
     /// Copies a trigger's progress to the store. If the log is behind that copy, as after a restore, returns the state
@@ -513,6 +645,7 @@ impl TriggerManager {
                     ..AcceptedJobSpec::unvalidated(JobRequest::Run { job }, &state.status.created_by)
                 };
                 let response = submit(&self.context, &self.submit_locks, spec, options)
+                    .boxed()
                     .await
                     .map_err(|status| ExecutionError::internal(status.message()))?;
                 match response.errors.first() {

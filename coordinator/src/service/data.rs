@@ -14,7 +14,6 @@ use sheaf_requests::inspection_task::InspectionTask;
 use sheaf_requests::job_request::JobRequest;
 use sheaf_requests::transfer::{self, TableUpload};
 use sheaf_storage::documents::join;
-use sheaf_storage::retry::with_store_retries;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::schema_pool::SchemaPool;
@@ -115,7 +114,7 @@ impl DataService for DataServiceImpl {
         let (caller, mut messages) = (Caller::from_request(&request)?, request.into_inner());
         let first = receive_first(&mut messages).await?;
         serve_in_namespace(&self.context, &caller, &first.namespace.clone(), Editor, |context| async move {
-            let _slot = self.upload_slots.acquire().await?;
+            let _slot = self.upload_slots.acquire(context.namespace()).await?;
             let upload = receive_table(first, &mut messages).await?;
             tenancy::check_upload_quota(&context, upload.0.values().map(|file| file.len() as u64).sum()).await?;
             Ok(v1::UploadTableResponse { location: upload.save(context.registry.json_store()).await.map_err(request_status)? })
@@ -134,7 +133,7 @@ impl DataService for DataServiceImpl {
             if !user_code::is_content_hash(hash) {
                 return Err(Status::invalid_argument(format!("`{hash:.100}` must have 64 hexadecimal digits")));
             }
-            let _slot = self.upload_slots.acquire().await?;
+            let _slot = self.upload_slots.acquire(context.namespace()).await?;
             // The client uploads a document that cannot be read, which repairs a corrupt one or reports the store's error.
             let Ok(bytes) = documents.get_bytes(hash).await else { return Ok(v1::FindDocumentResponse { is_stored: false }) };
             // Writing it again tells the garbage collector that it is in use.
@@ -152,7 +151,7 @@ impl DataService for DataServiceImpl {
         let v1::UploadDocumentRequest { namespace, piece } = receive_first(&mut messages).await?;
         serve_in_namespace(&self.context, &caller, &namespace, Editor, |context| async move {
             require_python_permission(&context).await?;
-            let (_slot, mut document) = (self.upload_slots.acquire().await?, BytesMut::from(piece));
+            let (_slot, mut document) = (self.upload_slots.acquire(context.namespace()).await?, BytesMut::from(piece));
             while let Some(message) = receive_next(&mut messages).await? {
                 document.extend_from_slice(&message.piece);
                 check_received_size(document.len(), 1)?;
@@ -187,7 +186,7 @@ impl DataService for DataServiceImpl {
             transfer::check_relative_path(&request.file).map_err(request_status)?;
             let location =
                 join(&transfer::locate_download(&context.store_root, &request.id).map_err(request_status)?, &request.file);
-            let result = with_store_retries(|| context.execution.stores.get_range(&location, piece_range(request.offset))).await;
+            let result = context.execution.stores.get_range(&location, piece_range(request.offset)).await;
             let (piece, total_bytes) = result.map_err(|error| request_status(error.into()))?;
             Ok(v1::ReadDownloadResponse { piece, total_bytes })
         })

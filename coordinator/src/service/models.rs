@@ -78,7 +78,7 @@ impl ModelService for ModelServiceImpl {
         let author = ChangeAuthor::new(&caller, &namespace);
         serve_in_namespace(&self.context, &caller, &namespace, Editor, |context| async move {
             check_model_name(&name)?;
-            let (slot, mut file) = (self.upload_slots.acquire().await?, BytesMut::from(piece));
+            let (slot, mut file) = (self.upload_slots.acquire(context.namespace()).await?, BytesMut::from(piece));
             while let Some(message) = receive_next(&mut messages).await? {
                 file.extend_from_slice(&message.piece);
                 check_received_size(file.len(), 1)?;

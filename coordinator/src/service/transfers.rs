@@ -8,26 +8,36 @@ use sheaf_requests::transfer::{TRANSFER_PIECE_BYTES, check_upload_size};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Status, Streaming};
 
+use crate::keyed_slots::KeyedSlots;
+
 /// The number of uploads that are held in memory at the same time. Further ones wait.
 const MAX_CONCURRENT_UPLOADS: usize = 4;
+
+/// The number of those uploads that one namespace may have, so that its slow clients leave a slot to the others.
+const MAX_NAMESPACE_UPLOADS: usize = MAX_CONCURRENT_UPLOADS - 1;
 
 /// The longest wait for one piece of an upload, so that a stalled client gives up its slot.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The slots for concurrent uploads. Clones share them.
 #[derive(Clone)]
-pub struct UploadSlots(Arc<Semaphore>);
+pub struct UploadSlots {
+    all: Arc<Semaphore>,
+    by_namespace: Arc<KeyedSlots<MAX_NAMESPACE_UPLOADS>>,
+}
 
 impl Default for UploadSlots {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)))
+        Self { all: Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)), by_namespace: Arc::default() }
     }
 }
 
 impl UploadSlots {
-    /// Waits for a free slot.
-    pub(super) async fn acquire(&self) -> Result<OwnedSemaphorePermit, Status> {
-        Arc::clone(&self.0).acquire_owned().await.map_err(|error| Status::internal(error.to_string()))
+    /// Waits for a free slot. The namespaces that have not been created count as one.
+    pub(super) async fn acquire(&self, namespace: Option<&str>) -> Result<[OwnedSemaphorePermit; 2], Status> {
+        let share = self.by_namespace.acquire(namespace.unwrap_or_default()).await;
+        let slot = Arc::clone(&self.all).acquire_owned().await.map_err(|error| Status::internal(error.to_string()))?;
+        Ok([share, slot])
     }
 }
 

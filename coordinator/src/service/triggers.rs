@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use sheaf_errors::ExecutionError;
 use sheaf_proto::v1;
 use sheaf_proto::v1::trigger_service_server::TriggerService;
 use sheaf_requests::trigger::JobTrigger;
@@ -34,12 +33,8 @@ impl TriggerService for TriggerServiceImpl {
         let trigger: JobTrigger = serde_json::from_slice(request.get_ref().trigger.as_bytes()).map_err(malformed)?;
         caller.require(tenancy::resolve_namespace(&trigger.namespace), NamespaceRole::Editor)?;
         let template = serde_json::from_slice(request.get_ref().template.as_bytes()).map_err(malformed)?;
-        let (triggers, request_key) = (Arc::clone(&self.0), read_request_key(&request, &caller)?);
-        let user = caller.name().to_owned();
-        let put = async {
-            let put_result = tokio::spawn(async move { triggers.put(trigger, &template, user, request_key).await }).await;
-            put_result.map_err(ExecutionError::internal).flatten().map_err(request_status)
-        };
+        let request_key = read_request_key(&request, &caller)?;
+        let put = async { self.0.put(trigger, template, caller.name().to_owned(), request_key).await.map_err(request_status) };
         let trigger_status = self.0.context().serve_as_leader(put).await?;
         Ok(Response::new(v1::PutTriggerResponse { standing: to_json(&trigger_status)? }))
     }
