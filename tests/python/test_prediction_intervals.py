@@ -182,6 +182,29 @@ class Calibration(package_case.Case):
                 self.assert_calibrated(run(**sections))
 
 
+class LaterPeriod(program.Case):
+    def fit(self, name, rows, split):
+        return self.train(name, rows, **describe_job({"time": "day"}, split={"by": "time", **split}))
+
+    def test_low_coverage_in_the_test_split_causes_a_warning(self):
+        # From the 76th of 100 days, the noise is three times as large.
+        is_late = ROWS["day"] >= "2024-03-16"
+        noisier = ROWS.assign(y=ROWS["y"] + 2 * is_late * (ROWS["y"] - 60 - 3 * ROWS["x"]))
+        split = {"test": "2024-03-16", "validation": 0.2}
+        self.assertEqual(self.fit("calm", ROWS, split)["warnings"], [])
+        result = self.fit("noisy", noisier, split)
+        self.assertRegex(str(result["warnings"]), r"intervals are too narrow: they contain 4\d% .* test split")
+
+    def test_a_validation_fraction_ends_where_the_test_period_starts(self):
+        rows = ROWS[:1000].assign(day=pd.date_range("2024-01-01", periods=100).repeat(10))
+        for name, days, split, expected in [
+            ("date", rows["day"].dt.date, {"test": "2024-03-16", "validation": 0.1}, [650, 100, 250]),
+            ("gap", rows["day"], {"test": "20d", "gap": "5d", "validation": 0.3}, [400, 300, 200]),
+        ]:
+            counts = self.fit(name, rows.assign(day=days), split)["rows"]
+            self.assertEqual([counts[part] for part in ("train", "validation", "test")], expected)
+
+
 class Commands(program.Case):
     @classmethod
     def setUpClass(cls):

@@ -1,7 +1,9 @@
-//! Warnings about a supervised model that diverged in training, or that is worse than a constant on held-out rows.
+//! Warnings about a supervised model that diverged in training, that is worse than a constant on held-out rows, or whose
+//! prediction intervals cover too few test rows.
 
 use serde_json::Value;
-use sheaf_job::TrainSpec;
+use sheaf_job::{Job, TrainSpec};
+use sheaf_learn::metrics::INTERVAL_COVERAGE;
 use sheaf_learn::model::Model;
 use sheaf_model_spec::task::PredictionTask;
 
@@ -9,6 +11,8 @@ use super::job_report::JobReportBuilder;
 
 /// The fraction by which the training loss must exceed its first value. Smaller rises are the noise of sampling.
 const MIN_RISE: f64 = 0.05;
+/// The shortfall of the coverage that causes a warning, if it is also more than two standard errors.
+const MAX_COVERAGE_SHORTFALL: f64 = 0.1;
 
 /// Returns the warnings about a trained model. If there are any, the fit no longer counts as converged.
 pub(super) fn check_fit(train: &TrainSpec, model: &Model, report: &mut JobReportBuilder) -> Vec<String> {
@@ -48,6 +52,29 @@ fn describe_held_out_loss(train: &TrainSpec, model: &Model, report: &JobReportBu
          {constant_loss:.4}; it may overfit, so regularize it more, {calibration}or check that the {split} rows resemble the \
          training rows"
     ))
+}
+
+/// Returns a warning if the prediction intervals contain clearly fewer test rows than their level promises.
+pub(super) fn describe_low_coverage(job: &Job, model: &Model, report: &JobReportBuilder) -> Option<String> {
+    let level = model.interval_level()?;
+    let metrics = report.metrics.as_ref()?;
+    let coverage = (*metrics.splits.get("test")?.get(INTERVAL_COVERAGE)?)?;
+    let standard_error = (level * (1.0 - level) / *metrics.rows.get("test")? as f64).sqrt();
+    // At a high level, twice the promised misses are too many.
+    let allowed_shortfall = MAX_COVERAGE_SHORTFALL.min(1.0 - level).max(2.0 * standard_error);
+
+    let (prefix, rows, advice) = match job.forecast {
+        Some(_) => ("forecast: ", "period", "it differs from the periods that calibrated them, so add history"),
+        None => ("", "split", "it differs from the rows that calibrated them, so validate on rows like it,"),
+    };
+    (level - coverage > allowed_shortfall).then(|| {
+        format!(
+            "{prefix}the prediction intervals are too narrow: they contain {:.0}% of the values in the test {rows} instead of \
+             {:.0}%; {advice} or raise `evaluate.prediction_intervals`",
+            100.0 * coverage,
+            100.0 * level
+        )
+    })
 }
 
 pub(super) fn predicts_quantile(train: &TrainSpec) -> bool {

@@ -9,7 +9,6 @@ use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_errors::ExecutionError;
 use sheaf_job::forecast::{DEFAULT_METRIC, SCALED_TARGET_COLUMN};
 use sheaf_job::{FOLDS, Job, SplitSpec, TrainSpec};
-use sheaf_learn::metrics::INTERVAL_COVERAGE;
 use sheaf_learn::metrics::model_assessment::AssessmentResult;
 use sheaf_learn::model::Model;
 use sheaf_learn::model::forecast::ForecastModel;
@@ -19,7 +18,7 @@ use sheaf_model_spec::task::PredictionTask;
 
 use super::evaluation::{compute_metrics, evaluate};
 use super::evaluation_requests::{EvaluatedModel, EvaluationData, params_with_seed};
-use super::fit_quality::predicts_quantile;
+use super::fit_quality::{describe_low_coverage, predicts_quantile};
 use super::fitting::{fit_features, train_model};
 use super::job_report::JobReportBuilder;
 use super::stage_runner::StageRunner;
@@ -30,8 +29,6 @@ use crate::validate::{EARLY_STOPPING, stops_early};
 const MAX_SHRINKAGE: f64 = 0.6;
 /// The factor by which the error must exceed that of the seasonal naive forecast for a warning.
 const MAX_RELATIVE_ERROR: f64 = 1.05;
-/// The shortfall of the coverage that causes a warning, if it is also more than two standard errors.
-const MAX_COVERAGE_SHORTFALL: f64 = 0.1;
 
 /// Fits [`ForecastModel::shrinkage`] to the automatic validation period by least squares, and returns it.
 async fn shrink_corrections(
@@ -163,9 +160,11 @@ fn list_scale_inputs(artifact: &ModelArtifact) -> Vec<(&String, Option<&FeatureK
         .collect()
 }
 
-/// Returns warnings if a backtest of a forecast is worse than the seasonal naive forecast, or its intervals cover too little.
+/// Returns warnings if a backtest of a forecast is worse than the seasonal naive forecast, or any model's intervals
+/// cover too little.
 pub(super) fn list_warnings(job: &Job, model: &Model, report: &JobReportBuilder) -> Vec<String> {
-    let Some(metrics) = report.metrics.as_ref().filter(|_| job.forecast.is_some()) else { return Vec::new() };
+    let low_coverage = describe_low_coverage(job, model, report);
+    let Some(metrics) = report.metrics.as_ref().filter(|_| job.forecast.is_some()) else { return Vec::from_iter(low_coverage) };
     let find = |split: &str, name: &str| match report.folds.as_ref().filter(|folds| folds.split_name() == split) {
         Some(folds) => folds.mean(name),
         None => *metrics.splits.get(split)?.get(name)?,
@@ -185,16 +184,6 @@ pub(super) fn list_warnings(job: &Job, model: &Model, report: &JobReportBuilder)
         }
     }
 
-    if let (Some(level), Some(coverage), Some(rows)) =
-        (model.interval_level(), find("test", INTERVAL_COVERAGE), metrics.rows.get("test"))
-        && level - coverage > MAX_COVERAGE_SHORTFALL.max(2.0 * (level * (1.0 - level) / *rows as f64).sqrt())
-    {
-        warnings.push(format!(
-            "forecast: the prediction intervals are too narrow: they contain {:.0}% of the values in the test period instead of \
-             {:.0}%; it differs from the periods that calibrated them, so add history or raise `evaluate.prediction_intervals`",
-            100.0 * coverage,
-            100.0 * level
-        ));
-    }
+    warnings.extend(low_coverage);
     warnings
 }
