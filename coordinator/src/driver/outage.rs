@@ -1,14 +1,16 @@
 //! Store outages: a job that fails while one of its stores is unavailable waits for it, and then resumes from its journal.
 //!
-//! The errors of workers arrive as text, and may have any form. Whether a failure is due to an outage is therefore decided
-//! by probing the job's stores while it runs.
+//! A failure is due to an outage if its error has the code `store_unavailable`. A library or the user's code may have
+//! replaced that error, so the job's stores are also probed while it runs, and any failure after a failed probe counts too.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::JobRecord;
+use sheaf_errors::ErrorCode;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_requests::job_request::JobRequest;
@@ -17,6 +19,28 @@ use sheaf_storage::stores::{bucket_root, is_remote};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::store_health::{PROBE_INTERVAL, probe_store};
+
+/// The number of times that a job resumes after an outage that no probe has seen. A store that answers the probes may be
+/// rejecting some requests for good.
+const MAX_UNCONFIRMED_OUTAGES: u32 = 10;
+
+/// The number of times that each unfinished job has resumed after an outage that no probe has seen. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct UnconfirmedOutages(Arc<Mutex<BTreeMap<JobId, u32>>>);
+
+impl UnconfirmedOutages {
+    /// Counts an outage, and returns whether the job may resume.
+    fn add(&self, job: &JobId) -> bool {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = counts.entry(job.clone()).or_default();
+        *count += 1;
+        *count <= MAX_UNCONFIRMED_OUTAGES
+    }
+
+    pub(super) fn remove(&self, job: &JobId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(job);
+    }
+}
 
 /// Watches the object stores of one job for as long as its driver runs.
 pub(super) struct OutageWatch {
@@ -82,9 +106,9 @@ impl OutageWatch {
         }
     }
 
-    /// Returns `false` if the job's stores have been available all the time. Otherwise waits until they are available again,
-    /// or until the job must be stopped.
-    pub(super) async fn wait_if_interrupted(&self) -> bool {
+    /// Returns whether a job that has failed with `code` was interrupted by an outage. If so, it first waits until the stores
+    /// are available again, or until the job must be stopped.
+    pub(super) async fn wait_if_interrupted(&self, code: Option<ErrorCode>, unconfirmed: &UnconfirmedOutages) -> bool {
         // An embedded cluster has no log to resume from, and its user is waiting.
         if !self.context.is_durable {
             return false;
@@ -97,7 +121,15 @@ impl OutageWatch {
         {
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
-        self.has_seen_outage.load(Ordering::Relaxed)
+        if self.has_seen_outage.load(Ordering::Relaxed) {
+            return true;
+        }
+
+        let may_resume = code == Some(ErrorCode::StoreUnavailable) && unconfirmed.add(&self.job);
+        if may_resume {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+        may_resume
     }
 }
 

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::JobId;
 use sheaf_cluster::replicated_state::{FailKind, JobOutcome, JobRecord};
-use sheaf_errors::ExecutionError;
+use sheaf_errors::{ErrorCode, ExecutionError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tracing::{Instrument as _, debug, error_span, info};
@@ -15,7 +15,7 @@ use tracing::{Instrument as _, debug, error_span, info};
 use super::commit_decision::StopGate;
 use super::completion::{self, JobEnd};
 use super::effects::JobEffects;
-use super::outage::OutageWatch;
+use super::outage::{OutageWatch, UnconfirmedOutages};
 use super::{DriverOutput, JobDriver};
 use crate::context::CoordinatorContext;
 use crate::event_loop::{DriverCommand, DriverStopReason, LoopInput};
@@ -33,6 +33,7 @@ pub async fn supervise(
 ) {
     let mut drivers: JoinSet<Option<JobId>> = JoinSet::new();
     let mut stop_senders: BTreeMap<JobId, oneshot::Sender<DriverStopReason>> = BTreeMap::new();
+    let unconfirmed_outages = UnconfirmedOutages::default();
     loop {
         let command = tokio::select! {
             command = commands.recv() => command,
@@ -66,7 +67,8 @@ pub async fn supervise(
         };
         let span = error_span!("job", %job, phase = tracing::field::Empty);
         let is_inherited = inherited_jobs.contains(&job);
-        drivers.spawn(drive_job(context.clone(), job, is_inherited, stop_receiver).instrument(span).boxed());
+        let driver = drive_job(context.clone(), job, is_inherited, stop_receiver, unconfirmed_outages.clone());
+        drivers.spawn(driver.instrument(span).boxed());
     }
 }
 
@@ -102,6 +104,7 @@ async fn drive_job(
     job: JobId,
     is_inherited: bool,
     stop_receiver: oneshot::Receiver<DriverStopReason>,
+    unconfirmed_outages: UnconfirmedOutages,
 ) -> Option<JobId> {
     let (effects, outages) = (JobEffects::default(), OutageWatch::new(&context, &job));
     let (context, end) = match load_job(&context, &job).await {
@@ -124,7 +127,8 @@ async fn drive_job(
         Err(error) => (context, JobEnd::from_failure(error)),
     };
     let may_be_outage = matches!(end.outcome, JobOutcome::Failed { kind, result: None, .. } if kind != FailKind::Deadline);
-    let is_interrupted = may_be_outage && outages.wait_if_interrupted().await;
+    let code = ErrorCode::from_name(&end.event.code);
+    let is_interrupted = may_be_outage && outages.wait_if_interrupted(code, &unconfirmed_outages).await;
     if context.has_term_ended().await {
         debug!("the job is left to the next leader");
         return None;
@@ -134,6 +138,7 @@ async fn drive_job(
         info!(error = end.event.message, "the job failed during an outage of a store, and is resumed");
         return Some(job);
     }
+    unconfirmed_outages.remove(&job);
     completion::complete_job(&context, &job, end.extend_error(&effects.describe_published())).await;
     None
 }

@@ -3,7 +3,7 @@
 use sheaf_cluster::id::{JobId, StageId};
 use sheaf_cluster::replicated_state::FailKind;
 use sheaf_cluster::{SchedulingNote, SchedulingNoteKind};
-use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tracing::{info, warn};
@@ -100,6 +100,8 @@ impl EventLoop {
             (FailKind::Deadline, _) => ExecutionErrorKind::Deadline,
             (FailKind::Internal, _) => ExecutionErrorKind::Internal,
         };
-        ExecutionError::new(kind, message)
+        // The job resumes after an outage.
+        let code = worker_error.and_then(|error| error.code).filter(|code| *code == ErrorCode::StoreUnavailable);
+        ExecutionError { code, ..ExecutionError::new(kind, message) }
     }
 }

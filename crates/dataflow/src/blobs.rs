@@ -8,14 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sheaf_errors::{ExecutionError, LearnError};
+use sheaf_errors::{ExecutionError, LearnError, UserCodeError};
 use sheaf_learn_core::blob::{BlobData, BlobStore, SharedBlobStore};
 use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_storage::checksum;
 use sheaf_storage::documents::{DocumentStore, join};
-use sheaf_storage::retry::with_store_retries;
-use sheaf_storage::scratch::ScratchDir;
+use sheaf_storage::error::DataError;
+use sheaf_storage::scratch::{ScratchDir, default_temp_dir};
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 use tokio::runtime::Handle;
 
@@ -55,7 +55,11 @@ struct StoredBlobs {
 impl StoredBlobs {
     /// Waits for I/O from synchronous code, which may itself run on a thread of the runtime.
     fn wait_for<T>(&self, operation: impl Future<Output = Result<T, ExecutionError>>) -> Result<T, LearnError> {
-        tokio::task::block_in_place(|| self.runtime.block_on(operation)).map_err(|error| LearnError::Storage(error.message))
+        tokio::task::block_in_place(|| self.runtime.block_on(operation)).map_err(|error| match error.own && error.retry {
+            // Only the parts of a user's module are copied to the disk.
+            true => LearnError::UserCode(UserCodeError::DiskFailed(error.message)),
+            false => LearnError::Storage(error.message),
+        })
     }
 
     fn locate_stage(&self) -> Result<String, ExecutionError> {
@@ -81,14 +85,14 @@ impl BlobStore for StoredBlobs {
     fn write_temporary(&self, name: &str, bytes: Vec<u8>) -> Result<(), LearnError> {
         self.wait_for(async {
             let (location, sealed) = (self.locate_temporary(name)?, checksum::seal(name, bytes));
-            Ok(with_store_retries(|| self.documents.stores().put_atomic(&location, sealed.clone())).await?)
+            Ok(self.documents.stores().put_atomic(&location, sealed).await?)
         })
     }
 
     fn read_temporary(&self, name: &str) -> Result<BlobData, LearnError> {
         self.wait_for(async {
             let location = self.locate_temporary(name)?;
-            let sealed = with_store_retries(|| self.documents.stores().get(&location)).await?;
+            let sealed = self.documents.stores().get(&location).await?;
             let corrupt = || ExecutionError::internal(format!("{location} does not match its checksum; run the job again"));
             Ok(Box::new(checksum::unseal(name, &sealed).ok_or_else(corrupt)?) as BlobData)
         })
@@ -131,9 +135,10 @@ async fn map_document(documents: &DocumentStore, hash: &str) -> Result<BlobData,
     let map = |path: &Path| File::open(path).and_then(|file| unsafe { memmap2::Mmap::map(&file) }).map_err(read_error);
     let mapped = if is_remote(&location) {
         // The mapping keeps the file's content after the directory is removed.
-        let scratch = ScratchDir::new(None, "sheaf-model-part-").map_err(read_error)?;
+        let scratch = ScratchDir::new(None, "sheaf-model-part-");
+        let scratch = scratch.map_err(|error| DataError::spill("create a directory", &default_temp_dir(), &error))?;
         let path = scratch.path().join(hash);
-        with_store_retries(|| stores.get_file(&location, &path)).await?;
+        stores.get_file(&location, &path).await?;
         map(&path)?
     } else {
         map(&stores.resolve_local_path(&location)?)?

@@ -29,6 +29,8 @@ pub enum ErrorCode {
     RaisedByQuery,
     /// The user's Python code failed.
     UserCodeFailed,
+    /// An object store was unavailable for longer than its requests are retried.
+    StoreUnavailable,
 }
 
 /// The message of [`ErrorCode::NoRows`].

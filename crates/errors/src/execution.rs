@@ -81,6 +81,7 @@ impl From<UserCodeError> for ExecutionError {
             UserCodeError::Failed(message) => {
                 ExecutionError { code: Some(ErrorCode::UserCodeFailed), ..ExecutionError::new(ExecutionErrorKind::Data, message) }
             }
+            UserCodeError::DiskFailed(message) => ExecutionError { retry: true, own: true, ..ExecutionError::internal(message) },
             UserCodeError::Unavailable(message) => ExecutionError { retry: true, ..ExecutionError::internal(message) },
         }
     }

@@ -14,4 +14,7 @@ pub enum UserCodeError {
     /// The store or this machine failed. Another attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
+    /// The disk of this machine is full or broken. Another machine may succeed.
+    #[error("{0}")]
+    DiskFailed(String),
 }

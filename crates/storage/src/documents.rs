@@ -1,7 +1,6 @@
 //! Content-addressed storage of immutable documents in the store's `objects/` directory.
 //!
-//! Transient store errors are retried. A corrupt document is rejected when it is read, and repaired when the same
-//! content is written again.
+//! A corrupt document is rejected when it is read, and repaired when the same content is written again.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,10 +12,10 @@ use serde::de::DeserializeOwned;
 use sheaf_errors::{ExecutionError, record_format};
 use sheaf_numeric::canonical_json::hash_bytes;
 
+use crate::gc_roots;
 use crate::json_store::JsonStore;
 pub use crate::json_store::join;
-use crate::stores::StoreRegistry;
-use crate::{gc_roots, retry};
+use crate::stores::{CreateOutcome, StoreRegistry};
 
 /// Maximum number of documents in the in-memory cache.
 const MAX_CACHED_DOCUMENTS: usize = 512;
@@ -70,14 +69,14 @@ impl DocumentStore {
     /// Stores bytes under a hash that the caller computed. The document is complete in the store when this returns.
     pub async fn put_bytes(&self, hash: &str, bytes: Bytes) -> Result<(), ExecutionError> {
         let location = self.location(hash)?;
-        if !retry::with_store_retries(|| self.stores.put_if_absent(&location, bytes.clone())).await? {
+        if self.stores.try_create(&location, bytes.clone()).await? != CreateOutcome::Created {
             // The document already exists. Rewrite it, so that its modification time tells the garbage collector that
             // it is in use. A collector that is already running may have checked earlier, so wait for it and restore
             // the document if it was removed.
-            retry::with_store_retries(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+            self.stores.put_atomic(&location, bytes.clone()).await?;
             gc_roots::wait_for_collectors(&JsonStore { stores: self.stores.clone(), base: self.base.clone() }).await?;
-            if retry::with_store_retries(|| self.stores.size(&location)).await?.is_none() {
-                retry::with_store_retries(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+            if self.stores.size(&location).await?.is_none() {
+                self.stores.put_atomic(&location, bytes.clone()).await?;
             }
         }
         self.insert_into_cache(hash, bytes);
@@ -90,7 +89,7 @@ impl DocumentStore {
             return Ok(bytes.clone());
         }
         let location = self.location(hash)?;
-        let bytes = retry::with_store_retries(|| self.stores.get(&location)).await;
+        let bytes = self.stores.get(&location).await;
         let bytes = bytes.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))?;
         if hash_bytes(&bytes) != hash {
             return Err(ExecutionError::internal(format!("document {hash} is corrupt: its content does not match its hash")));
@@ -105,7 +104,7 @@ impl DocumentStore {
             return Ok((slice_clamped(bytes, range), bytes.len() as u64));
         }
         let location = self.location(hash)?;
-        let result = retry::with_store_retries(|| self.stores.get_range(&location, range.clone())).await;
+        let result = self.stores.get_range(&location, range).await;
         result.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))
     }
 
@@ -117,7 +116,7 @@ impl DocumentStore {
     /// Returns whether a document exists, without reading it.
     pub async fn contains(&self, hash: &str) -> Result<bool, ExecutionError> {
         let location = self.location(hash)?;
-        Ok(retry::with_store_retries(|| self.stores.size(&location)).await?.is_some())
+        Ok(self.stores.size(&location).await?.is_some())
     }
 
     /// Reads a document and deserializes it from JSON.

@@ -1,11 +1,20 @@
 //! Errors from reading and writing data, classified by what the caller can do about them.
 
+use std::error::Error;
+use std::io;
+use std::path::Path;
+
 use sheaf_errors::{ErrorCode, ExecutionError, ExecutionErrorKind, JobError, UserCodeError, format_error_chain};
 
 /// The reason why a [`WriteFence`](crate::fence::WriteFence) refused a change.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct FenceError(pub String);
+
+/// The last failure of a request that was repeated until its deadline.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct StoreOutageError(pub(crate) String);
 
 /// An error from resolving a location, accessing an object store, reading a table or running a query.
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +89,10 @@ pub enum DataError {
         /// The error from the object store.
         source: object_store::Error,
     },
+    /// A store was unavailable for longer than its requests are retried. The cause is only a message, because it comes from
+    /// another process or through a library.
+    #[error("{0}")]
+    Outage(String),
     /// An option of this process is invalid.
     #[error("{option}: {message}")]
     Options {
@@ -134,6 +147,11 @@ impl DataError {
         Self::store(action, location, object_store::Error::Generic { store: "coordinator", source: message.into() })
     }
 
+    /// Returns an error for a failure in a temporary directory, with the path.
+    pub fn spill(action: &'static str, directory: &Path, source: &io::Error) -> Self {
+        Self::Spill { action, source: io::Error::new(source.kind(), format!("{}: {source}", directory.display())) }
+    }
+
     /// Converts an object store error to the matching variant.
     pub fn store(action: &'static str, location: &str, source: object_store::Error) -> Self {
         use object_store::Error as E;
@@ -153,26 +171,47 @@ impl DataError {
         matches!(
             self,
             Self::Store { source: E::Generic { .. } | E::JoinError { .. }, .. }
+                | Self::Outage(_)
                 | Self::Spill { .. }
                 | Self::Corrupt { .. }
-                | Self::UserCode(UserCodeError::Unavailable(_))
+                | Self::UserCode(UserCodeError::Unavailable(_) | UserCodeError::DiskFailed(_))
         )
     }
 
     /// Returns whether the error may be specific to this machine or process, so that the same call may succeed on
     /// another one. Examples are a directory that is not mounted or not allowed here, and a full disk.
     pub fn is_host_specific(&self) -> bool {
-        match self {
-            Self::Denied { .. } | Self::NotFound { .. } | Self::InputChanged { .. } => true,
-            Self::Spill { source, .. } => source.kind() == std::io::ErrorKind::StorageFull,
-            _ => false,
-        }
+        matches!(
+            self,
+            Self::Denied { .. }
+                | Self::NotFound { .. }
+                | Self::InputChanged { .. }
+                | Self::Spill { .. }
+                | Self::UserCode(UserCodeError::DiskFailed(_))
+        )
     }
 
     /// Returns whether the job itself must be changed.
     pub fn is_job_error(&self) -> bool {
         matches!(self, Self::Job(_))
     }
+}
+
+/// Returns an error and its causes, including those that an [`io::Error`] wraps.
+pub fn list_causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        Some(wrapped) => Some(wrapped as &(dyn Error + 'static)),
+        None => error.source(),
+    })
+}
+
+/// Returns whether an error is due to a store that was unavailable for longer than its requests are retried.
+pub fn is_store_outage(error: &(dyn Error + 'static)) -> bool {
+    list_causes(error).any(|cause| {
+        cause.is::<StoreOutageError>()
+            || matches!(cause.downcast_ref(), Some(DataError::Outage(_)))
+            || cause.downcast_ref().is_some_and(|error: &ExecutionError| error.code == Some(ErrorCode::StoreUnavailable))
+    })
 }
 
 impl From<DataError> for ExecutionError {
@@ -184,10 +223,14 @@ impl From<DataError> for ExecutionError {
             fenced @ DataError::Fenced { .. } => ExecutionError::internal(fenced),
             other => {
                 let kind = if is_retryable { ExecutionErrorKind::Internal } else { ExecutionErrorKind::Data };
+                let code = match &other {
+                    DataError::Input { code, .. } => *code,
+                    other => is_store_outage(other).then_some(ErrorCode::StoreUnavailable),
+                };
                 ExecutionError {
                     retry: is_retryable,
                     own: is_host_specific,
-                    code: if let DataError::Input { code, .. } = &other { *code } else { None },
+                    code,
                     ..ExecutionError::new(kind, format_error_chain(&other))
                 }
             }

@@ -1,5 +1,4 @@
-//! Reads and writes named JSON files in the store (a local directory or an object store prefix), with retries for
-//! transient errors.
+//! Reads and writes named JSON files in the store (a local directory or an object store prefix).
 
 use std::path::Path;
 
@@ -9,8 +8,8 @@ use serde::de::DeserializeOwned;
 use sheaf_errors::{ExecutionError, record_format};
 
 use crate::error::DataError;
+use crate::record_checksum;
 use crate::stores::{ObjectEntry, StoreRegistry, is_remote};
-use crate::{record_checksum, retry};
 
 /// Reads and writes the files under one store location. It is cheap to clone.
 #[derive(Clone)]
@@ -36,7 +35,7 @@ impl JsonStore {
     /// Reads the raw bytes of a file. Returns `None` if it does not exist.
     pub async fn read_bytes(&self, name: &str) -> Result<Option<Bytes>, ExecutionError> {
         let location = self.location(name);
-        match retry::with_store_retries(|| self.stores.get(&location)).await {
+        match self.stores.get(&location).await {
             Err(DataError::NotFound { .. }) => Ok(None),
             result => Ok(Some(result?)),
         }
@@ -50,7 +49,7 @@ impl JsonStore {
     /// Writes raw bytes atomically, replacing any existing file.
     pub async fn write_bytes(&self, name: &str, bytes: Bytes) -> Result<(), ExecutionError> {
         let location = self.location(name);
-        Ok(retry::with_store_retries(|| self.stores.put_atomic(&location, bytes.clone())).await?)
+        Ok(self.stores.put_atomic(&location, bytes).await?)
     }
 
     /// Writes a JSON file unless it exists, and returns whether it was written.
@@ -61,13 +60,13 @@ impl JsonStore {
     /// Writes raw bytes unless the file exists, and returns whether they were written.
     pub async fn create_bytes(&self, name: &str, bytes: Bytes) -> Result<bool, ExecutionError> {
         let location = self.location(name);
-        Ok(retry::with_store_retries(|| self.stores.put_if_absent(&location, bytes.clone())).await?)
+        Ok(self.stores.put_if_absent(&location, bytes).await?)
     }
 
     /// Removes a file if it exists.
     pub async fn remove(&self, name: &str) -> Result<(), ExecutionError> {
         let location = self.location(name);
-        Ok(retry::with_store_retries(|| self.stores.delete(&location)).await?)
+        Ok(self.stores.delete(&location).await?)
     }
 
     /// Removes the empty directories at and below `directory`. Object stores have no directories.
@@ -89,7 +88,7 @@ impl JsonStore {
     /// Lists the files under a directory.
     pub async fn list(&self, directory: &str) -> Result<Vec<ObjectEntry>, ExecutionError> {
         let location = self.location(directory);
-        Ok(retry::with_store_retries(|| self.stores.list_entries(&location)).await?)
+        Ok(self.stores.list_entries(&location).await?)
     }
 
     /// Returns the numbers of the files named like `PREFIX000001.json` in a directory, in ascending order.

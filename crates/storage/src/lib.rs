@@ -16,7 +16,6 @@ pub mod pin;
 pub mod process_identity;
 pub mod read_transform;
 pub mod record_checksum;
-pub mod retry;
 mod sandbox;
 pub mod scratch;
 pub mod stores;

@@ -68,7 +68,7 @@ impl Drop for ScratchDir {
 
 /// Returns `TMPDIR` if it is set. Otherwise prefers a directory on disk to a tmpfs, because scratch files often hold
 /// data that did not fit in memory.
-fn default_temp_dir() -> PathBuf {
+pub fn default_temp_dir() -> PathBuf {
     match std::env::var_os("TMPDIR") {
         Some(_) => std::env::temp_dir(),
         None => prefer_disk(&std::env::temp_dir(), Path::new(LARGE_TEMP_DIR)).to_owned(),

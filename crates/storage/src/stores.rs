@@ -19,6 +19,7 @@ mod location;
 pub mod metadata_cache;
 mod narrowing;
 mod object_entries;
+mod retry;
 mod s3;
 mod unsigned;
 mod uploads;
@@ -35,7 +36,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt};
 use object_store::path::Path;
-use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
@@ -49,6 +50,7 @@ pub use backends::StoreSettings;
 pub use location::{bucket_root, canonical_location, is_remote};
 use metadata_cache::{EncodedFooter, InputCache, MetadataCache};
 pub use object_entries::{ObjectEntry, ObjectVersion};
+use retry::RepeatFlag;
 pub use s3::open_signed_bucket;
 pub use uploads::StagedUpload;
 
@@ -67,6 +69,16 @@ const FOOTER_CACHE_BYTES: usize = 32 << 20;
 const SUMMARY_CACHE_BYTES: usize = 64 << 20;
 /// The size of the input cache in a process that does not give it a share of a memory budget.
 const INPUT_CACHE_BYTES: usize = 64 << 20;
+
+/// The outcome of a conditional write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CreateOutcome {
+    Created,
+    /// Another writer has created the object.
+    Existed,
+    /// The object exists, perhaps through an earlier attempt of this write whose reply was lost.
+    Uncertain,
+}
 
 /// The result of listing a directory.
 #[derive(Debug, Clone, Default)]
@@ -402,19 +414,38 @@ impl StoreRegistry {
     }
 
     /// Atomically creates an object unless it exists, and returns whether it was created.
+    ///
+    /// If a reply was lost, an object with the same content counts as created. Writers that must be told apart therefore
+    /// need different contents.
     pub async fn put_if_absent(&self, location: &str, bytes: Bytes) -> Result<bool, DataError> {
+        match self.try_create(location, bytes.clone()).await? {
+            CreateOutcome::Created => Ok(true),
+            CreateOutcome::Existed => Ok(false),
+            CreateOutcome::Uncertain => match self.get(location).await {
+                Err(DataError::NotFound { .. }) => Ok(false),
+                stored => Ok(stored? == bytes),
+            },
+        }
+    }
+
+    /// Atomically creates an object unless it exists.
+    pub(crate) async fn try_create(&self, location: &str, bytes: Bytes) -> Result<CreateOutcome, DataError> {
         let (store, path) = self.resolve(location)?;
+        let was_repeated = RepeatFlag::default();
+        let mut options = PutOptions::from(PutMode::Create);
+        options.extensions.insert(was_repeated.clone());
+
         let mut backoff = INITIAL_CONFLICT_BACKOFF;
         loop {
-            match store.put_opts(&path, bytes.clone().into(), PutMode::Create.into()).await {
-                Ok(_) => return Ok(true),
+            match store.put_opts(&path, bytes.clone().into(), options.clone()).await {
+                Ok(_) => return Ok(CreateOutcome::Created),
                 Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {}
                 Err(e) => return Err(DataError::store("write", location, e)),
             }
             // A store also reports a conflict while another write is in progress, and that write may still fail. Retry
             // until the object exists.
             if !is_remote(location) || backoff > MAX_CONFLICT_BACKOFF || self.size(location).await?.is_some() {
-                return Ok(false);
+                return Ok(if was_repeated.is_set() { CreateOutcome::Uncertain } else { CreateOutcome::Existed });
             }
             tokio::time::sleep(backoff).await;
             backoff *= 2;
@@ -428,8 +459,8 @@ impl StoreRegistry {
         let contents = Bytes::from_static(b"Whoever creates this object again is refused.\n");
         // A store with conditional writes never reports that it created the same object twice.
         if is_remote(directory)
-            && self.put_if_absent(&probe, contents.clone()).await?
-            && self.put_if_absent(&probe, contents).await?
+            && self.try_create(&probe, contents.clone()).await? != CreateOutcome::Existed
+            && self.try_create(&probe, contents).await? == CreateOutcome::Created
         {
             let message = "this object store does not support conditional writes (it ignores If-None-Match), so two writers \
                  could commit the same version of a model or a Delta table; use a store that supports them, or upgrade its server";
@@ -452,8 +483,8 @@ impl StoreRegistry {
     pub async fn get_file(&self, location: &str, file: &FsPath) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
         let to_read_error = |e| DataError::store("read", location, e);
-        let local_error = |source| DataError::Spill { action: "write rows", source };
         let directory = file.parent().unwrap_or(FsPath::new("/"));
+        let local_error = |source| DataError::spill("write rows", directory, &source);
         tokio::fs::create_dir_all(directory).await.map_err(local_error)?;
         let mut chunks = store.get(&path).await.map_err(to_read_error)?.into_stream();
         let temp_path = file.with_extension("part");

@@ -4,4 +4,5 @@ mod directory;
 mod s3_server;
 
 mod confinement;
+mod retries;
 mod stores;

@@ -1,10 +1,10 @@
 //! Classification of DataFusion errors as job, input or internal errors.
 
 use datafusion::common::DataFusionError;
-use sheaf_errors::JobError;
+use sheaf_errors::{JobError, format_error_chain};
 use sheaf_sql::python::PythonQueryError;
 use sheaf_sql::sql::{self, JOB_PATH};
-use sheaf_storage::error::DataError;
+use sheaf_storage::error::{DataError, is_store_outage};
 
 /// Message prefix of [`DataError::InputChanged`]. DataFusion and Ballista pass errors on as strings, so it is
 /// recognized by this prefix.
@@ -17,6 +17,9 @@ pub fn to_data_error(error: &DataFusionError) -> DataError {
     }
     if let Some(code) = sql::find_error_code(error) {
         return DataError::Input { subject: "query".to_owned(), message: sql::message(error), code: Some(code) };
+    }
+    if is_store_outage(error) {
+        return DataError::Outage(format_error_chain(error));
     }
     let error_text = error.strip_backtrace();
     if let Some((_, file)) = error_text.split_once(INPUT_CHANGED_PREFIX) {

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_numeric::canonical_json;
-use sheaf_storage::error::DataError;
+use sheaf_storage::error::{DataError, is_store_outage};
 use sheaf_storage::json_store::{JsonStore, join};
 use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::{JobParam, TableFormat, TableSpec};
@@ -93,6 +93,7 @@ impl ExtractScope {
         let directory = self.kept_directory.as_ref().filter(|_| table.keep).unwrap_or(&self.directory).clone();
         let task = ExtractionTask { connection: connection.to_owned(), query, row_limit: self.row_limit, directory };
         let stored = self.run_once(context, &table.name, &task).await.map_err(|error| match error.retry {
+            _ if is_store_outage(&error) => DataError::Outage(error.message),
             true => DataError::unavailable("write", &task.directory, &error.message),
             false => DataError::input(format!("tables.{}", table.name), error.message),
         })?;

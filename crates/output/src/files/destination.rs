@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use sheaf_errors::ExecutionError;
 use sheaf_storage::documents::join;
-use sheaf_storage::scratch::ScratchDir;
+use sheaf_storage::durable;
+use sheaf_storage::scratch::{ScratchDir, default_temp_dir};
 use sheaf_storage::stores::{StagedUpload, StoreRegistry, is_remote};
-use sheaf_storage::{durable, retry};
 
 use crate::staged_names::staged_name;
 use crate::staging::stage_upload;
@@ -43,7 +43,7 @@ impl FileDestination {
         }
         // Fail now if the location is not allowed.
         stores.canonical(to)?;
-        let scratch = ScratchDir::new(None, "sheaf-write-").map_err(|e| disk_error(Path::new("the temporary directory"), e))?;
+        let scratch = ScratchDir::new(None, "sheaf-write-").map_err(|e| disk_error(&default_temp_dir(), e))?;
         Ok(Self::Store { stores: stores.clone(), location: to.to_owned(), upload_prefix, scratch })
     }
 
@@ -73,7 +73,7 @@ impl FileDestination {
             }
             Self::Store { stores, location, upload_prefix: None, .. } => {
                 let object = join(location, name);
-                retry::with_store_retries(|| stores.put_file(&object, &file.0)).await?;
+                stores.put_file(&object, &file.0).await?;
             }
         }
         Ok(None)

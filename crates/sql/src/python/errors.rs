@@ -29,6 +29,7 @@ impl PythonQueryError {
         Some(match kind.as_str() {
             "not_allowed" => UserCodeError::NotAllowed(message),
             "unavailable" => UserCodeError::Unavailable(message),
+            "disk_failed" => UserCodeError::DiskFailed(message),
             _ => UserCodeError::Failed(message),
         })
     }
@@ -39,6 +40,7 @@ impl fmt::Debug for PythonQueryError {
         let kind = match self.0 {
             UserCodeError::NotAllowed(_) => "not_allowed",
             UserCodeError::Unavailable(_) => "unavailable",
+            UserCodeError::DiskFailed(_) => "disk_failed",
             UserCodeError::Failed(_) => "failed",
         };
         write!(f, "{MARKER}{}", serde_json::json!([kind, self.0.to_string()]))

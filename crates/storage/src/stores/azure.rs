@@ -7,10 +7,8 @@ use object_store::StaticCredentialProvider;
 use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
 use serde::Deserialize;
 
-use super::backends::{
-    BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config,
-};
-use super::idle_timeout::IdleTimeoutConnector;
+use super::backends::{BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options};
+use super::retry::{RetryingConnector, continuation_config};
 use super::unsigned::UnsignedConnector;
 
 pub(super) static BACKEND: StoreBackend =
@@ -77,12 +75,13 @@ fn open(authority: &str, store_settings: &StoreSettings, environment: EnvLookup<
     let account =
         location_account.map(str::to_owned).or(settings.account).or_else(|| account_from_env().filter(|_| uses_environment));
     let account = account.ok_or("the storage account is not set; set `account`, or AZURE_STORAGE_ACCOUNT in the environment")?;
+    let connector = RetryingConnector::new(environment)?;
     let mut builder = MicrosoftAzureBuilder::new()
         .with_container_name(container)
         .with_account(account)
-        .with_retry(retry_config(environment)?)
+        .with_retry(continuation_config())
         .with_client_options(client_options(settings.allow_http))
-        .with_http_connector(IdleTimeoutConnector);
+        .with_http_connector(connector);
     if let Some(endpoint) = settings.endpoint {
         builder = builder.with_endpoint(endpoint);
     }
@@ -108,7 +107,7 @@ fn open(authority: &str, store_settings: &StoreSettings, environment: EnvLookup<
             builder
                 .with_credentials(Arc::new(empty_credentials))
                 .with_skip_signature(true)
-                .with_http_connector(UnsignedConnector { remedy })
+                .with_http_connector(UnsignedConnector { connector, remedy })
         }
         _ => return Err("`access_key`, `sas_token` and `credentials` are mutually exclusive; set only one".to_owned()),
     };

@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use object_store::multipart::MultipartStore;
-use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, ObjectStore};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::retry::{RETRY_DEADLINE, RETRY_DEADLINE_VARIABLE};
 
 /// An object store backend, which is selected by the URL scheme of a location.
 pub(super) struct StoreBackend {
@@ -86,16 +83,6 @@ pub(super) enum CredentialSource {
     /// The role of this machine or container, from the cloud's metadata service. The instance metadata service is never
     /// queried without this setting.
     Role,
-}
-
-/// Returns the retry policy for transient failures, which is limited only by time.
-pub(super) fn retry_config(environment: EnvLookup<'_>) -> Result<RetryConfig, String> {
-    let invalid = |text: &str| format!("{RETRY_DEADLINE_VARIABLE} is `{text}`; set it to an integer number of seconds");
-    let seconds = environment(RETRY_DEADLINE_VARIABLE).map(|text| text.parse().map_err(|_| invalid(&text))).transpose()?;
-    // Each delay is uniformly distributed up to `base` times the previous one. With a base of 2, the typical delay would
-    // not grow.
-    let backoff = BackoffConfig { init_backoff: Duration::from_millis(50), max_backoff: Duration::from_secs(4), base: 4.0 };
-    Ok(RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: seconds.map_or(RETRY_DEADLINE, Duration::from_secs) })
 }
 
 /// Returns the HTTP options of all backends. The request timeout is disabled because [`super::idle_timeout`] replaces

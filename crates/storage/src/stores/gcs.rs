@@ -7,11 +7,9 @@ use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use serde::Deserialize;
 
-use super::backends::{
-    BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config,
-};
+use super::backends::{BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options};
 use super::federation::FederatedCredentials;
-use super::idle_timeout::IdleTimeoutConnector;
+use super::retry::{RetryingConnector, continuation_config};
 use super::unsigned::UnsignedConnector;
 
 pub(super) static BACKEND: StoreBackend = StoreBackend { scheme: "gs", scheme_aliases: &["gcs"], is_web: false, open };
@@ -31,11 +29,12 @@ struct GcsSettings {
 
 fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
     let settings: GcsSettings = store_settings.parse_as()?;
+    let connector = RetryingConnector::new(environment)?;
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(bucket)
-        .with_retry(retry_config(environment)?)
+        .with_retry(continuation_config())
         .with_client_options(client_options(settings.allow_http))
-        .with_http_connector(IdleTimeoutConnector);
+        .with_http_connector(connector);
     if let Some(endpoint) = &settings.endpoint {
         builder = builder.with_base_url(endpoint);
     }
@@ -59,7 +58,7 @@ fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>
             builder
                 .with_credentials(Arc::new(empty_credentials))
                 .with_skip_signature(true)
-                .with_http_connector(UnsignedConnector { remedy })
+                .with_http_connector(UnsignedConnector { connector, remedy })
         }
     };
     Ok(BucketClient::new(builder.build().map_err(|e| e.to_string())?))

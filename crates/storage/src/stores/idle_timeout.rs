@@ -2,25 +2,16 @@
 //!
 //! A timeout for the whole request, which HTTP clients usually have, would be too short for a large object on a slow
 //! connection and too long for a server that is down.
-//!
-//! The client also ends the retries early if it has never been able to connect, because its address is then probably
-//! wrong.
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
-    ReqwestConnector,
-};
+use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService};
 use tokio::time::{Instant, Sleep, sleep};
 
 /// The maximum time to wait for the response headers or for the next chunk of the body.
@@ -30,39 +21,16 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// rate.
 const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 50_000;
 
-/// The time for which a client that has never connected keeps trying.
-const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An HTTP connector whose clients have an idle timeout.
-#[derive(Debug)]
-pub(super) struct IdleTimeoutConnector;
-
-impl HttpConnector for IdleTimeoutConnector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(IdleTimeoutClient::new(ReqwestConnector::default().connect(options)?, IDLE_TIMEOUT)))
-    }
-}
-
 /// An HTTP client whose requests fail when they make no progress.
 #[derive(Debug)]
 pub(super) struct IdleTimeoutClient {
     client: HttpClient,
     idle_timeout: Duration,
-    has_connected: AtomicBool,
-    first_failure: OnceLock<Instant>,
 }
 
 impl IdleTimeoutClient {
     pub(super) fn new(client: HttpClient, idle_timeout: Duration) -> Self {
-        Self { client, idle_timeout, has_connected: AtomicBool::new(false), first_failure: OnceLock::new() }
-    }
-
-    /// Gives a failure of the first connection a kind that `object_store` does not retry.
-    fn classify_error(&self, error: HttpError) -> HttpError {
-        let is_final = error.kind() == HttpErrorKind::Connect
-            && !self.has_connected.load(Ordering::Relaxed)
-            && self.first_failure.get_or_init(Instant::now).elapsed() >= FIRST_CONNECTION_TIMEOUT;
-        if is_final { HttpError::new(HttpErrorKind::Unknown, error) } else { error }
+        Self { client, idle_timeout }
     }
 }
 
@@ -72,8 +40,7 @@ impl HttpService for IdleTimeoutClient {
         let upload_time = Duration::from_secs(request.body().content_length() as u64 / MIN_UPLOAD_BYTES_PER_SECOND);
         let response = tokio::time::timeout(self.idle_timeout + upload_time, self.client.execute(request)).await;
         let response = response.map_err(|_| timeout_error(self.idle_timeout + upload_time))?;
-        let (head, body) = response.map_err(|error| self.classify_error(error))?.into_parts();
-        self.has_connected.store(true, Ordering::Relaxed);
+        let (head, body) = response?.into_parts();
         let body = IdleTimeoutBody {
             body,
             idle_timeout: self.idle_timeout,

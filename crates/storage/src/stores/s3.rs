@@ -8,10 +8,8 @@ use object_store::{Certificate, ClientOptions};
 use serde::Deserialize;
 
 use super::aws_profile;
-use super::backends::{
-    BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config,
-};
-use super::idle_timeout::IdleTimeoutConnector;
+use super::backends::{BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options};
+use super::retry::{RetryingConnector, continuation_config};
 use super::unsigned::UnsignedConnector;
 
 pub(super) static BACKEND: StoreBackend = StoreBackend { scheme: "s3", scheme_aliases: &["s3a", "s3n"], is_web: false, open };
@@ -72,10 +70,9 @@ pub fn open_signed_bucket(bucket: &str, settings: &StoreSettings) -> Result<Amaz
 
 /// Returns a client builder with the credentials, region and endpoint that the settings select.
 fn configure_builder(bucket: &str, settings: S3Settings, environment: EnvLookup<'_>) -> Result<AmazonS3Builder, String> {
-    let mut builder = AmazonS3Builder::new()
-        .with_bucket_name(bucket)
-        .with_retry(retry_config(environment)?)
-        .with_http_connector(IdleTimeoutConnector);
+    let connector = RetryingConnector::new(environment)?;
+    let mut builder =
+        AmazonS3Builder::new().with_bucket_name(bucket).with_retry(continuation_config()).with_http_connector(connector);
     let (mut region, mut endpoint, mut allow_http) = (settings.region, settings.endpoint, settings.allow_http);
     builder = match (settings.access_key, settings.secret_key, settings.credentials, settings.profile) {
         (Some(key), Some(secret), None, None) => with_static_keys(builder, key, secret, settings.session_token),
@@ -91,7 +88,7 @@ fn configure_builder(bucket: &str, settings: S3Settings, environment: EnvLookup<
         (None, None, Some(CredentialSource::Role), Some(_)) => {
             return Err("`profile` and `credentials: role` are mutually exclusive; set only one".to_owned());
         }
-        (None, None, None, None) => use_no_credentials(builder),
+        (None, None, None, None) => use_no_credentials(builder, connector),
         (None, None, Some(CredentialSource::Environment), None) if environment("AWS_ACCESS_KEY_ID").is_some() => {
             let key = environment("AWS_ACCESS_KEY_ID").unwrap_or_default();
             let secret =
@@ -112,7 +109,7 @@ fn configure_builder(bucket: &str, settings: S3Settings, environment: EnvLookup<
             match loaded_profile.keys {
                 Ok(Some(keys)) => builder.with_credentials(Arc::new(keys)),
                 _ if name.is_none() && has_role_variables(environment) => use_role(builder, environment),
-                Ok(None) => use_no_credentials(builder),
+                Ok(None) => use_no_credentials(builder, connector),
                 Err(reason) => return Err(reason),
             }
         }
@@ -155,10 +152,10 @@ fn use_role(mut builder: AmazonS3Builder, environment: EnvLookup<'_>) -> AmazonS
 }
 
 /// Configures anonymous access with unsigned requests.
-fn use_no_credentials(builder: AmazonS3Builder) -> AmazonS3Builder {
+fn use_no_credentials(builder: AmazonS3Builder, connector: RetryingConnector) -> AmazonS3Builder {
     let remedy = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or AWS_PROFILE, or give the bucket `credentials: role` in \
                   SHEAF_STORES to use the machine's role";
-    builder.with_skip_signature(true).with_http_connector(UnsignedConnector { remedy })
+    builder.with_skip_signature(true).with_http_connector(UnsignedConnector { connector, remedy })
 }
 
 /// Adds the certificates in `AWS_CA_BUNDLE` to the trusted ones.

@@ -5,18 +5,19 @@ use async_trait::async_trait;
 use object_store::ClientOptions;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody, HttpService};
 
-use super::idle_timeout::IdleTimeoutConnector;
+use super::retry::RetryingConnector;
 
 /// Connects to a store without credentials.
 #[derive(Debug)]
 pub(super) struct UnsignedConnector {
+    pub(super) connector: RetryingConnector,
     /// Instructions for providing credentials to this kind of store.
     pub(super) remedy: &'static str,
 }
 
 impl HttpConnector for UnsignedConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(UnsignedClient { client: IdleTimeoutConnector.connect(options)?, remedy: self.remedy }))
+        Ok(HttpClient::new(UnsignedClient { client: self.connector.connect(options)?, remedy: self.remedy }))
     }
 }
 

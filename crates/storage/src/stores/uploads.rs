@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{StoreRegistry, azure, bucket_root, is_remote};
 use crate::error::DataError;
-use crate::{durable, retry, sandbox};
+use crate::{durable, sandbox};
 
 /// The part size of a multipart upload.
 pub(super) const UPLOAD_PART_BYTES: usize = 8 << 20;
@@ -66,7 +66,7 @@ impl StoreRegistry {
     /// are retried individually.
     pub async fn put_content_addressed(&self, location: &str, bytes: Bytes) -> Result<(), DataError> {
         if !is_remote(location) || bytes.len() <= UPLOAD_PART_BYTES {
-            self.put_if_absent(location, bytes).await?;
+            self.try_create(location, bytes).await?;
         } else if self.size(location).await?.is_none() {
             self.put_in_parts(location, Cursor::new(bytes)).await?;
         }
@@ -117,10 +117,8 @@ impl StoreRegistry {
         let (client, path) = &self.resolve_upload(location)?;
         let id = &id.to_owned();
         let put_part = |index: usize, part: Bytes| async move {
-            let put = || async {
-                client.put_part(path, id, index, part.clone().into()).await.map_err(|e| DataError::store("write", location, e))
-            };
-            retry::with_store_retries(put).await.map(|part| part.content_id)
+            let uploaded = client.put_part(path, id, index, part.into()).await;
+            uploaded.map(|part| part.content_id).map_err(|e| DataError::store("write", location, e))
         };
         let (mut in_flight, mut parts) = (FuturesOrdered::new(), Vec::new());
         let (mut bytes, mut hasher) = (0, crc32fast::Hasher::new());

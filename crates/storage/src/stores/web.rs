@@ -16,8 +16,9 @@ use object_store::{
 };
 use serde::Deserialize;
 
-use super::backends::{BucketClient, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
-use super::idle_timeout::{IDLE_TIMEOUT, IdleTimeoutClient};
+use super::backends::{BucketClient, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options};
+use super::idle_timeout::IDLE_TIMEOUT;
+use super::retry::{RetryingConnector, continuation_config};
 
 pub(super) static HTTPS: StoreBackend = StoreBackend { scheme: "https", scheme_aliases: &[], is_web: true, open: open_https };
 pub(super) static HTTP: StoreBackend = StoreBackend { scheme: "http", scheme_aliases: &[], is_web: true, open: open_http };
@@ -48,9 +49,9 @@ fn open(scheme: &str, server: &str, store_settings: &StoreSettings, environment:
     }
     let store = HttpBuilder::new()
         .with_url(format!("{scheme}://{server}/"))
-        .with_retry(retry_config(environment)?)
+        .with_retry(continuation_config())
         .with_client_options(options)
-        .with_http_connector(SameOriginConnector)
+        .with_http_connector(SameOriginConnector(RetryingConnector::new(environment)?))
         .build();
     Ok(BucketClient { objects: Arc::new(WebStore(store.map_err(|e| e.to_string())?)), uploads: None })
 }
@@ -58,7 +59,7 @@ fn open(scheme: &str, server: &str, store_settings: &StoreSettings, environment:
 /// An HTTP connector whose clients follow only same-origin redirects, because the allow list covers only the configured
 /// server.
 #[derive(Debug)]
-struct SameOriginConnector;
+struct SameOriginConnector(RetryingConnector);
 
 impl HttpConnector for SameOriginConnector {
     fn connect(&self, options: &ClientOptions) -> Result<HttpClient> {
@@ -78,7 +79,7 @@ impl HttpConnector for SameOriginConnector {
             .build()
             .map_err(to_store_error)?;
         let client = HttpClient::new(RedirectReporter(HttpClient::new(client)));
-        Ok(HttpClient::new(IdleTimeoutClient::new(client, IDLE_TIMEOUT)))
+        Ok(self.0.wrap(client))
     }
 }
 
