@@ -247,6 +247,7 @@ fn describe_failure(label: &str, failure: CallFailure) -> UserCodeError {
         CallFailure::Timeout(limit, stack) => {
             format!("`{label}` timed out after {} s; if it needs longer, raise `python.timeout`\n{stack}", limit.as_secs())
         }
+        CallFailure::DiskFull(report) => return UserCodeError::DiskFailed(format!("`{label}` failed: {report}")),
         CallFailure::Callback(error) => return error,
         CallFailure::Cancelled => return UserCodeError::Unavailable(format!("the call of `{label}` was cancelled")),
     })

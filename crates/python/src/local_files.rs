@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, Weak};
 use sheaf_errors::UserCodeError;
 use sheaf_model_spec::user_code::{FileBundle, UserCodeScope};
 use sheaf_storage::documents::DocumentStore;
-use sheaf_storage::scratch::ScratchDir;
+use sheaf_storage::scratch::{ScratchDir, default_temp_dir};
 use tempfile::TempDir;
 
 use crate::store::BlockingStores;
@@ -87,12 +87,15 @@ fn download(stores: &BlockingStores, store: &str, files: &FileBundle, parent: &P
     Ok(directory)
 }
 
-/// Converts an error of the local disk, which is retried, or of an archive, which is not.
+/// Converts an error of the local disk, which another worker may not have, or of an archive.
 pub(crate) fn describe_file_error(error: io::Error) -> UserCodeError {
     match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::Other | io::ErrorKind::AlreadyExists => {
             UserCodeError::Failed(format!("invalid bundle of Python files: {error}"))
         }
-        _ => UserCodeError::Unavailable(format!("failed to write Python files to the temporary directory: {error}")),
+        _ => UserCodeError::DiskFailed(format!(
+            "failed to write Python files to {}: {error}; free disk space, or set TMPDIR",
+            default_temp_dir().display()
+        )),
     }
 }

@@ -46,6 +46,8 @@ pub(crate) struct ProcessCall<'a> {
 pub(crate) enum CallFailure {
     /// The handler raised an exception, which has this report.
     Exception(String),
+    /// The handler found a disk full, and raised an exception with this report.
+    DiskFull(String),
     /// The subprocess ended with this output.
     Crash(String),
     /// The call exceeded this limit, with this stack.
@@ -72,6 +74,8 @@ struct ReplyHeader {
     /// Whether `result` is a message for the request's callback, after whose answer the call continues.
     is_callback: bool,
     error: Option<String>,
+    /// Whether `error` is due to a full disk.
+    is_disk_full: bool,
     resident_bytes: u64,
 }
 
@@ -125,6 +129,7 @@ impl PythonProcess {
         // The output of a finished call does not belong in the report of a later crash.
         self.output.take_tail();
         match header.error {
+            Some(report) if header.is_disk_full => Err(CallFailure::DiskFull(report)),
             Some(report) => Err(CallFailure::Exception(report)),
             None => Ok(UserCodeReply { result: header.result, payloads }),
         }

@@ -243,6 +243,7 @@ impl QueryExecutor {
             results: inner.results.clone(),
             memory: Arc::clone(&inner.memory),
             slots,
+            directory: inner.options.directory.clone(),
         };
         let cache =
             DefaultSessionRuntimeCache::new(Arc::new(runtime.clone()), Arc::clone(&inner.memory).policy(), CACHED_SESSIONS);

@@ -20,6 +20,7 @@
 //! * `executor`, `task_runner` and `task_memory` are a worker's side: polling, retries, cancellation and memory.
 //! * `placement` keeps the tasks of a job with Python code on workers that may run it.
 //! * `task_attempts` runs stragglers a second time, and limits the retries of tasks that crash their workers.
+//! * `task_failure` classifies the failures after which a task runs again, on the same worker or another one.
 //! * `spare_slots` lets other queries run while Python code hangs.
 //! * `idle_polling` slows down the polling while no query runs.
 //! * `shuffle` partitions, serves, fetches, replicates and removes shuffle data.
@@ -72,6 +73,7 @@ mod stage_metrics;
 mod stages;
 mod summary;
 mod task_attempts;
+mod task_failure;
 mod task_memory;
 mod task_runner;
 mod tuning;
@@ -93,6 +95,7 @@ use tonic::service::Routes;
 
 use crate::shuffle::fetch::BlockFetcher;
 pub use crate::shuffle::fetch::{ShufflePeer, ShufflePeerConnector, shuffle_peer};
+use crate::task_failure::{FailureCause, TaskFailure};
 use crate::task_memory::MemoryMode;
 pub use crate::task_memory::QueryMemory;
 pub use executor::{ExecutorOptions, QueryExecutor};
@@ -172,13 +175,24 @@ impl DistributedQueryRunner {
     }
 }
 
-/// Prefix of task errors that may be local to one worker, such as a file that other workers can still read.
-const WORKER_LOCAL_ERROR_PREFIX: &str = "on this worker: ";
-
 /// Converts an error that Ballista reports as a string back into a [`DataError`] of the appropriate kind.
 fn parse_task_error(text: &str) -> DataError {
     /// The `Display` form of an out-of-memory error, and the `Debug` form used when several streams share the error.
     const EXHAUSTED: [&str; 2] = ["Resources exhausted", "ResourcesExhausted("];
+    // After the last retry of a task, Ballista quotes its error once more.
+    if let Some((summary, reason)) = text.split_once("most recent failure reason: \"")
+        && !summary.contains('"')
+        && let Some(reason) = reason.trim_end().strip_suffix('"')
+    {
+        return parse_task_error(&unescape(reason));
+    }
+    if let Some(TaskFailure { cause, message }) = TaskFailure::parse(text) {
+        return match cause {
+            FailureCause::StoreOutage => DataError::Outage(strip_error_prefixes(&message)),
+            FailureCause::Access => parse_task_error(&message),
+            FailureCause::Disk | FailureCause::Transient => DataError::input("query", strip_error_prefixes(&message)),
+        };
+    }
     if let Some(error) = PythonQueryError::parse(text) {
         return error.into();
     }
@@ -219,10 +233,14 @@ fn extract_debug_message(text: &str) -> String {
     }
     let Some(inner) = quoted() else { return text.to_owned() };
     // A `DataError` has two fields. Quotes inside them are escaped, so this matches only the separator.
-    let inner = inner.replacen("\", message: \"", ": ", 1);
-    let mut message = String::with_capacity(inner.len());
+    unescape(&inner.replacen("\", message: \"", ": ", 1))
+}
+
+/// Reverses the escaping of a string in `Debug` form.
+fn unescape(escaped: &str) -> String {
+    let mut message = String::with_capacity(escaped.len());
     let mut is_escaped = false;
-    for c in inner.chars() {
+    for c in escaped.chars() {
         match (is_escaped, c) {
             (false, '\\') => {
                 is_escaped = true;
@@ -234,7 +252,7 @@ fn extract_debug_message(text: &str) -> String {
         }
         is_escaped = false;
     }
-    message.trim_start_matches(WORKER_LOCAL_ERROR_PREFIX).to_owned()
+    message
 }
 
 /// Extracts the cause from a plan serialization error, dropping the printed plan. Other strings are returned unchanged.
@@ -261,6 +279,15 @@ fn strip_error_prefixes(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_task_keeps_its_failure_after_the_last_retry() {
+        let failure = TaskFailure { cause: FailureCause::StoreOutage, message: "failed to write \"a\"\n".repeat(2) };
+        let reason = format!("Task failed due to IO error: {:?}", std::io::Error::other(failure));
+        let text = format!("Task 0 in Stage 1 failed 8 times, fail the stage, most recent failure reason: {reason:?}\n");
+        let error = parse_task_error(&text);
+        assert!(matches!(&error, DataError::Outage(text) if text == "failed to write \"a\"\nfailed to write \"a\""), "{error:?}");
+    }
 
     #[test]
     fn task_error_strings_are_parsed_into_data_errors() {

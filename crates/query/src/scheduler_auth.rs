@@ -2,7 +2,7 @@
 //!
 //! Only current cluster members may poll for tasks, and all other methods of Ballista's protocol are disabled. Workers
 //! that are draining, or excluded after a worker-local failure (one that other workers may not have, such as an
-//! unreadable file), can report task results but get no new tasks.
+//! unreadable file or a full disk), can report task results but get no new tasks.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -25,12 +25,13 @@ use sheaf_runtime::hold;
 use tokio::sync::RwLock;
 use tonic::{Request, Response};
 
-use super::{WORKER_LOCAL_ERROR_PREFIX, parse_task_error};
+use super::parse_task_error;
 use crate::idle_polling::IDLE_HEADER;
 use crate::placement::{TaskPlacement, find_requirement};
 use crate::scheduler_handle::SchedulerHandle;
 use crate::stage_metrics::ReportedMetrics;
-use crate::task_attempts::TaskAttempts;
+use crate::task_attempts::{TaskAttempts, describe_worker};
+use crate::task_failure::{FailureCause, TaskFailure};
 
 /// Time for which a worker gets no tasks after a worker-local failure.
 const EXCLUSION_PERIOD: Duration = Duration::from_secs(60);
@@ -155,19 +156,23 @@ impl ExcludedExecutors {
             .any(|(other, registered)| other != executor_id && !registered.draining && !excluded.contains_key(other));
         for status in statuses {
             let Some(Status::Failed(failure)) = &mut status.status else { continue };
-            if !failure.error.contains(WORKER_LOCAL_ERROR_PREFIX) {
+            let Some(mut local) = TaskFailure::parse(&failure.error).filter(|failure| failure.cause.is_worker_local()) else {
                 continue;
-            }
+            };
             failure.count_to_failures = false;
             if has_other_worker {
                 tracing::warn!(
                     code = %DiagnosticCode::WorkerExcluded,
                     worker = executor_id,
-                    error = failure.error,
+                    error = local.message,
                     "worker excluded from queries; its tasks are reassigned to other workers"
                 );
                 excluded.insert(executor_id.to_owned(), (Instant::now(), parse_task_error(&failure.error).to_string()));
             } else {
+                if local.cause == FailureCause::Disk {
+                    local.message = format!("{}: {}", describe_worker(executor_id), local.message);
+                    failure.error = format!("{local:?}");
+                }
                 failure.retryable = false;
                 failure.failed_reason = Some(FailedReason::ExecutionError(ExecutionError {}));
             }
@@ -276,9 +281,10 @@ mod tests {
         let registered = RegisteredWorker { worker: QueryWorker { threads: 1, memory: 0 }, draining: false };
         let members = BTreeMap::from(["a", "b"].map(|name| (name.to_owned(), registered)));
         let excluded = ExcludedExecutors::default();
-        let mut statuses = failed_statuses("disk full");
+        let mut statuses = failed_statuses("connection reset");
         assert!(excluded.process_task_statuses("a", &members, &mut statuses) && is_retryable(&statuses));
-        let mut statuses = failed_statuses(&format!("IO error: {WORKER_LOCAL_ERROR_PREFIX}outside the allowed folders"));
+        let failure = TaskFailure { cause: FailureCause::Access, message: "outside the allowed folders".to_owned() };
+        let mut statuses = failed_statuses(&format!("IO error: {failure:?}"));
         assert!(!excluded.process_task_statuses("a", &members, &mut statuses) && is_retryable(&statuses));
         assert!(
             !excluded.process_task_statuses("a", &members, &mut []) && excluded.process_task_statuses("b", &members, &mut [])

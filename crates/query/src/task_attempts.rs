@@ -167,7 +167,7 @@ impl TaskAttempts {
     }
 }
 
-fn describe_worker(executor_id: &str) -> String {
+pub(crate) fn describe_worker(executor_id: &str) -> String {
     format!("worker {}", executor_id.split('-').nth(1).unwrap_or(executor_id))
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -22,20 +22,16 @@ use datafusion::execution::memory_pool::PeakRecordingPool;
 use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
 use datafusion::prelude::SessionConfig;
-use sheaf_dataset::query::INPUT_CHANGED_PREFIX;
-use sheaf_errors::UserCodeError;
+use sheaf_errors::DiagnosticCode;
 use sheaf_runtime::hold;
 use sheaf_sql::physical::{QuerySettings, substitute_operators};
-use sheaf_sql::python::PythonQueryError;
 use sheaf_sql::traversal::TreeTraversal;
-use sheaf_storage::error::DataError;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
-use super::WORKER_LOCAL_ERROR_PREFIX;
 use super::task_memory::TaskMemory;
 use crate::config::query_settings;
-use crate::shuffle::fetch::{BlockFetcher, FETCH_FAILED_PREFIX};
+use crate::shuffle::fetch::BlockFetcher;
 use crate::shuffle::file::ShuffleFileId;
 use crate::shuffle::held_results::HeldResults;
 use crate::shuffle::local_exchange::LocalExchangeExec;
@@ -45,6 +41,7 @@ use crate::shuffle::replication::ShuffleReplicas;
 use crate::shuffle::writer::{BlockAssignment, TaskWriter};
 use crate::spare_slots::TaskSlots;
 use crate::stage_metrics::StageMetrics;
+use crate::task_failure::{FailureCause, TaskFailure};
 use crate::workarounds::cancellable_exec::make_cancellable;
 
 /// Delay before a transient failure is reported for retry. It gives the coordinator time to detect a lost worker.
@@ -99,6 +96,8 @@ pub(super) struct SheafExecutionEngine {
     pub(super) results: HeldResults,
     pub(super) memory: Arc<TaskMemory>,
     pub(super) slots: Arc<TaskSlots>,
+    /// The directory of the shuffle and spill files.
+    pub(super) directory: PathBuf,
 }
 
 impl SheafExecutionEngine {
@@ -214,7 +213,9 @@ impl QueryStageExecutor for TaskRunner {
         metrics.peak_memory_bytes = pool.map_or(0, PeakRecordingPool::peak_reserved) as u64;
         metrics.shuffled_bytes = file_bytes;
         if !self.settings.replica_dir.is_empty() && !partitions.is_empty() {
-            self.engine.replicas.upload(file, &self.writer.path).await.map_err(to_task_error)?;
+            if let Err(error) = self.engine.replicas.upload(file, &self.writer.path).await {
+                return Err(self.classify_error(DataFusionError::External(Box::new(error))).await);
+            }
             metrics.replicated_bytes = file_bytes;
         }
         self.metrics.get_or_init(|| metrics);
@@ -248,73 +249,19 @@ impl TaskRunner {
     /// A fetch failure is never reported as such. The scheduler would roll the stage back, and Ballista 55.0.0 then
     /// returns the rows of the first attempt twice.
     async fn classify_error(&self, error: DataFusionError) -> DataFusionError {
-        match PythonQueryError::find(&error) {
-            Some(cause @ UserCodeError::Unavailable(_)) => {
-                tokio::time::sleep(RETRY_DELAY).await;
-                return DataFusionError::IoError(std::io::Error::other(PythonQueryError(cause)));
+        let Some(failure) = TaskFailure::classify(&error, &self.engine.directory) else { return error };
+        match failure.cause {
+            FailureCause::Disk => {
+                let query = &self.writer.file.query;
+                tracing::warn!(code = %DiagnosticCode::SpillFailed, query, error = failure.message, "a query task cannot use this worker's disk");
             }
-            // A traceback or a quoted value may contain any of the patterns that are searched for below.
-            Some(_) => return error,
-            None if sheaf_sql::sql::find_error_code(&error).is_some() => return error,
-            None => {}
+            FailureCause::Access => {}
+            FailureCause::StoreOutage | FailureCause::Transient => tokio::time::sleep(RETRY_DELAY).await,
         }
-        if is_worker_local(&error) {
-            return DataFusionError::IoError(std::io::Error::other(format!(
-                "{WORKER_LOCAL_ERROR_PREFIX}{}",
-                error.strip_backtrace()
-            )));
-        }
-        if is_transient(&error) {
-            tokio::time::sleep(RETRY_DELAY).await;
-            return DataFusionError::IoError(std::io::Error::other(error.strip_backtrace()));
-        }
-        error
+        DataFusionError::IoError(std::io::Error::other(failure))
     }
-}
-
-/// Returns whether the error may be local to this worker, such as a file that is missing or not allowed here.
-fn is_worker_local(error: &DataFusionError) -> bool {
-    let is_local =
-        |e: &(dyn std::error::Error + 'static)| match (e.downcast_ref::<DataError>(), e.downcast_ref::<object_store::Error>()) {
-            (Some(error), _) => error.is_host_specific(),
-            (_, Some(error)) => matches!(error, object_store::Error::Precondition { .. } | object_store::Error::NotFound { .. }),
-            _ => false,
-        };
-    std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |e| e.source()).any(is_local)
-        // The Parquet footer reader reports errors as strings.
-        || ["outside the allowed folders", INPUT_CHANGED_PREFIX].iter().any(|pattern| error.to_string().contains(pattern))
-}
-
-/// Returns whether the error is transient, so that a retry may succeed.
-fn is_transient(error: &DataFusionError) -> bool {
-    std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |e| e.source()).any(|e| {
-        e.downcast_ref::<DataError>().is_some_and(DataError::is_retryable)
-            || matches!(e.downcast_ref(), Some(object_store::Error::Generic { .. }))
-    }) || error.to_string().contains(FETCH_FAILED_PREFIX)
 }
 
 fn wrap_ballista_error(error: BallistaError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
-}
-
-/// Converts a replication error, using an I/O error if Ballista should retry the task.
-fn to_task_error(error: DataError) -> DataFusionError {
-    match error.is_retryable() {
-        true => DataFusionError::IoError(std::io::Error::other(error)),
-        false => DataFusionError::External(Box::new(error)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use arrow::error::ArrowError;
-
-    use super::*;
-
-    #[test]
-    fn a_broken_shuffle_transfer_is_a_transient_error() {
-        let ipc = |text: &str| DataFusionError::ArrowError(Box::new(ArrowError::IpcError(text.to_owned())), None);
-        assert!(is_transient(&ipc(&format!("{FETCH_FAILED_PREFIX}h2 protocol error: error reading a body from connection"))));
-        assert!(!is_transient(&ipc("Unable to get root as message: range out of bounds")));
-    }
 }

@@ -6,6 +6,7 @@ The first part of every frame is a JSON header, and the others are payloads.
 from __future__ import annotations
 
 import contextlib
+import errno
 import importlib
 import json
 import os
@@ -63,11 +64,18 @@ class _Server:
         except BaseException as error:  # `sys.exit` in user code is an error too.
             report = describe_error(error)
             report = report.replace(f"{request.code}/", "") if request.code else report
-            return _encode(Reply(), report.encode(errors="backslashreplace").decode())
+            report = report.encode(errors="backslashreplace").decode()
+            return _encode(Reply(), report, is_disk_full=_is_disk_full(error))
 
 
-def _encode(reply: Reply, error: str | None, is_callback: bool = False) -> list[Any]:
-    header = {"result": reply.result, "error": error, "is_callback": is_callback}
+def _is_disk_full(error: BaseException) -> bool:
+    if isinstance(error, ContextError) and error.__cause__:
+        return _is_disk_full(error.__cause__)
+    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+def _encode(reply: Reply, error: str | None, is_callback: bool = False, is_disk_full: bool = False) -> list[Any]:
+    header = {"result": reply.result, "error": error, "is_callback": is_callback, "is_disk_full": is_disk_full}
     header["resident_bytes"] = _measure_resident_bytes()
     return [json.dumps(header, allow_nan=False).encode(), *(memoryview(payload) for payload in reply.payloads)]
 

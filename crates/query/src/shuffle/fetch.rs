@@ -20,6 +20,7 @@ use datafusion::common::{DataFusionError, Result};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use prost::Message;
+use sheaf_storage::error::{DataError, is_store_outage};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
@@ -174,6 +175,9 @@ impl BlockFetcher {
         match self.replicas.download(&ShuffleFileId::of(&block)).await {
             Ok(Some(path)) => read_file(&path, block.partition_id.partition_id),
             Ok(None) => Err(fetch_error(cause.message())),
+            // These keep their class, which decides where and when the task runs again.
+            Err(error @ DataError::Spill { .. }) => Err(DataFusionError::External(Box::new(error))),
+            Err(error) if is_store_outage(&error) => Err(DataFusionError::External(Box::new(error))),
             Err(error) => {
                 Err(fetch_error(format!("{}; the replica of its shuffle data cannot be read either: {error}", cause.message())))
             }

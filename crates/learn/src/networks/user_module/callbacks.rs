@@ -75,6 +75,7 @@ impl UserCodeCallback for TensorAccess<'_> {
             .map_err(|error| UserCodeError::Failed(format!("invalid message from the Python subprocess: {error}")))?;
         self.respond(message, payloads.pop()).map_err(|error| match error {
             LearnError::Storage(message) => UserCodeError::Unavailable(message),
+            LearnError::UserCode(error) => error,
             other => UserCodeError::Failed(other.to_string()),
         })
     }
