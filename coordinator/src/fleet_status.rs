@@ -85,8 +85,8 @@ pub struct FleetStatus {
     pub autoscaler: Option<v1::AutoscalerStatus>,
     pub held_jobs: BTreeMap<JobId, HeldJob>,
     pub launches: Vec<v1::LaunchSummary>,
-    /// The launches with other settings or another version, whose workers may not join.
-    pub outdated_launches: BTreeSet<String>,
+    /// The outdated launches whose workers could fail a job or change its result, and so may not join.
+    pub incompatible_launches: BTreeSet<String>,
     /// The jobs that launched workers cannot run, for which none are launched or kept.
     pub unsuitable_jobs: BTreeSet<JobId>,
     /// The names of the workers that operators have drained since the last sample.

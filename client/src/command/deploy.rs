@@ -30,7 +30,7 @@ pub async fn up(args: UpArgs) -> Result<ExitReason, CommandError> {
         )));
     }
     let _lock = if args.dry_run { None } else { Some(home.lock()?) };
-    let cluster = ManagedCluster::from_file(&home, file)?;
+    let mut cluster = ManagedCluster::from_file(&home, file)?;
     check_flags(&cluster)?;
     print_resources(&cluster, name)?;
     print(&cluster.describe_upkeep())?;
@@ -43,6 +43,7 @@ pub async fn up(args: UpArgs) -> Result<ExitReason, CommandError> {
             "warning: jobs may read {location}, which contains the cluster's keys; choose a narrower directory before you add users"
         ));
     }
+    Box::pin(cluster.read_external_settings(args.dry_run, print_progress)).await?;
     print_changes(&cluster, name, args.restore.as_deref())?;
     if args.dry_run {
         return Ok(ExitReason::Success);

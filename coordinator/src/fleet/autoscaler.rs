@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use sheaf_cluster::autoscale::{
-    AutoscaleCommand, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchState, ObservedWorker, WorkerSize,
-    WorkloadDemand,
+    AutoscaleCommand, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchRevision, LaunchState, ObservedWorker,
+    WorkerSize, WorkloadDemand,
 };
 use sheaf_cluster::id::{JobId, WorkerId};
 use sheaf_cluster::usage::MeteredMachine;
@@ -32,8 +32,10 @@ use crate::metrics::fleet::LAUNCH_STATES;
 
 const LAUNCH_PREFIX: &str = "launch/";
 
-/// The number of characters of the workers' revision in a launch ID.
-const REVISION_CHARS: usize = 6;
+/// The number of characters of each hash of the workers' revision in a launch ID. Together with the cluster's ID, a
+/// launch ID must fit into a machine name of 63 characters.
+const COMPATIBILITY_CHARS: usize = 4;
+const SETTINGS_CHARS: usize = 5;
 
 /// The number of random characters that distinguish the launch IDs of one leader.
 const RANDOM_ID_CHARS: usize = 7;
@@ -71,8 +73,11 @@ impl FleetAutoscaler {
         };
         // The end of a ULID is its random part.
         let leader_id = ulid::Ulid::new().to_string()[ulid::ULID_LEN - RANDOM_ID_CHARS..].to_lowercase();
-        let revision = format!("w{}", &template.options.revision[..REVISION_CHARS]);
-        let state = AutoscalerStateMachine::new(template.options.to_policy(), &revision, &leader_id, records, now());
+        let revision = LaunchRevision {
+            compatibility: format!("w{}", &template.options.revision.compatibility[..COMPATIBILITY_CHARS]),
+            settings: template.options.revision.settings[..SETTINGS_CHARS].to_owned(),
+        };
+        let state = AutoscalerStateMachine::new(template.options.to_policy(), revision, &leader_id, records, now());
         let autoscaler = Self {
             state,
             template,
@@ -269,6 +274,7 @@ impl FleetAutoscaler {
                 self.state.record_listing(listing, now());
             }
             ProviderAnswer::Terminated(id, result) => {
+                self.state.record_termination(&id, result.is_ok(), now());
                 let result = result.inspect_err(
                     |error| warn!(code = %DiagnosticCode::ProviderFailed, launch = id, %error, "could not terminate a machine"),
                 );
@@ -321,8 +327,8 @@ impl FleetAutoscaler {
 
         let file = &self.template.options.file;
         let mut status = context.fleet.lock();
-        status.outdated_launches =
-            launches.iter().map(|launch| &launch.id).filter(|id| self.state.is_outdated(id)).cloned().collect();
+        status.incompatible_launches =
+            launches.iter().map(|launch| &launch.id).filter(|id| !self.state.is_compatible(id)).cloned().collect();
         status.unsuitable_jobs.clone_from(&self.unsuitable_jobs);
         status.launches = launches;
         status.autoscaler = Some(v1::AutoscalerStatus {
@@ -333,6 +339,7 @@ impl FleetAutoscaler {
             starting_workers: self.state.count_up_to(LaunchState::Starting) as u32,
             problem,
             outdated_workers: self.state.billable_launches().filter(|(id, _)| self.state.is_outdated(id)).count() as u32,
+            workers_awaiting_replacement: self.state.count_awaiting_replacement() as u32,
             failed_launch,
             launch_failures: self.launch_failures,
             ..Default::default()

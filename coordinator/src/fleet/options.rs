@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sheaf_cluster::autoscale::{AutoscalePolicy, WorkerSize};
 use sheaf_cluster::id::Millis;
-use sheaf_providers::{ClusterFile, WorkerLaunch, WorkerProvider};
+use sheaf_providers::{ClusterFile, WorkerLaunch, WorkerProvider, WorkerRevision};
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::connect::ClusterCredentials;
 use sheaf_runtime::pki::{CertificateAuthority, EnrollmentOptions, JOIN_TOKEN_VARIABLE, MAX_TTL, PkiError};
@@ -41,8 +41,8 @@ pub struct AutoscaleOptions {
     pub provider: Arc<dyn WorkerProvider>,
     /// The locations that the workers may read and write.
     pub allowed_locations: Vec<String>,
-    /// The hash of the workers' settings and version.
-    pub revision: String,
+    /// The hashes of the workers' settings and version.
+    pub revision: WorkerRevision,
 }
 
 impl AutoscaleOptions {

@@ -145,8 +145,8 @@ impl WorkerService for WorkerServiceImpl {
         if needs_confirmation {
             self.confirm_leadership().await?;
         }
-        // Its work has ended with the previous leader, so an outdated worker can leave at once.
-        if self.context.fleet.lock().outdated_launches.contains(&hello.name) {
+        // Its work has ended with the previous leader, so an incompatible worker can leave at once.
+        if self.context.fleet.lock().incompatible_launches.contains(&hello.name) {
             let leave = v1::Leave { reason: "the worker's settings or version are outdated".to_owned(), rejoin: false };
             let command =
                 Ok::<_, Status>(v1::JoinClusterResponse { command: Some(v1::join_cluster_response::Command::Leave(leave)) });

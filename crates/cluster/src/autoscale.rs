@@ -11,6 +11,7 @@ mod demand;
 mod diagnosis;
 mod launch;
 mod reconcile;
+mod replacement;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -60,6 +61,15 @@ pub struct AutoscalePolicy {
     pub size: Option<WorkerSize>,
 }
 
+/// The beginning of the launch IDs of one revision.
+#[derive(Debug, Clone)]
+pub struct LaunchRevision {
+    /// The first part, which is the same for all workers that can share a job.
+    pub compatibility: String,
+    /// The second part, which stands for all settings.
+    pub settings: String,
+}
+
 /// A connected worker.
 #[derive(Debug, Clone)]
 pub struct ObservedWorker {
@@ -86,7 +96,8 @@ pub enum AutoscaleCommand {
     Launch(String),
     /// Drains a worker.
     Drain(WorkerId),
-    /// Removes the machine of a launch. It is repeated while the machine is listed.
+    /// Removes the machine of a launch, and reports to [`AutoscalerStateMachine::record_termination`]. If the machine
+    /// stays listed, it is repeated some time after that answer.
     Terminate(String),
     /// Lists the machines, and reports to [`AutoscalerStateMachine::record_listing`].
     List,
@@ -111,7 +122,9 @@ pub struct AutoscaleDecision {
 #[derive(Debug)]
 pub struct AutoscalerStateMachine {
     policy: AutoscalePolicy,
-    revision: String,
+    revision: LaunchRevision,
+    /// The number of workers before the replacement of the outdated ones began.
+    size_before_replacement: usize,
     id_prefix: String,
     last_number: u64,
     launches: BTreeMap<String, TrackedLaunch>,
@@ -130,17 +143,19 @@ impl AutoscalerStateMachine {
     /// Takes over the launches of earlier leaders. No other leader may use the same `leader_id`.
     pub fn new(
         policy: AutoscalePolicy,
-        revision: &str,
+        revision: LaunchRevision,
         leader_id: &str,
         records: BTreeMap<String, LaunchRecord>,
         now: Millis,
     ) -> Self {
         // Resumed jobs need a moment to show their demand, so the inherited workers count as needed now.
         let inherited = records.values().filter(|record| record.state <= LaunchState::Running).count();
+        let joined = records.values().filter(|record| record.state != LaunchState::Ended && record.joined.is_some()).count();
         Self {
             policy,
-            revision: revision.to_owned(),
-            id_prefix: format!("{revision}{leader_id}"),
+            id_prefix: format!("{}{}{leader_id}", revision.compatibility, revision.settings),
+            revision,
+            size_before_replacement: joined,
             last_number: 0,
             launches: records.into_iter().map(|(id, record)| (id, TrackedLaunch::inherit(record, &policy, now))).collect(),
             recent_sizes: VecDeque::from([(now, inherited.min(policy.max))]),
@@ -165,11 +180,6 @@ impl AutoscalerStateMachine {
     /// Returns the number of launches that have not gone beyond `state`.
     pub fn count_up_to(&self, state: LaunchState) -> usize {
         self.launches().filter(|(_, record)| record.state <= state).count()
-    }
-
-    /// Returns whether a launch has other settings or another version than the launches of this leader.
-    pub fn is_outdated(&self, id: &str) -> bool {
-        !id.starts_with(&self.revision)
     }
 
     /// Returns whether the last machine has failed before its worker joined.
@@ -212,6 +222,7 @@ impl AutoscalerStateMachine {
     /// Advances the launches, and moves their number toward the demand.
     pub fn decide(&mut self, workers: &[ObservedWorker], workloads: &[WorkloadDemand], now: Millis) -> AutoscaleDecision {
         let by_name: BTreeMap<&str, &ObservedWorker> = workers.iter().map(|worker| (worker.name.as_str(), worker)).collect();
+        self.retire_unusable(&by_name);
         self.advance_launches(&by_name, now);
         let (desired, reason) = match self.count_affordable(workers, workloads) {
             _ if self.suspension.is_some() => (0, ""),
@@ -219,8 +230,12 @@ impl AutoscalerStateMachine {
             _ => (self.policy.min, "the cluster is below its minimum size"),
         };
         let retained = self.update_recent_maximum(desired, now);
-        self.scale_down(retained, &by_name);
-        let mut commands = self.scale_up(desired, reason, now);
+        let replacement_size = self.replace_batch(retained, &by_name);
+        self.scale_down(replacement_size.unwrap_or(retained), &by_name);
+        let mut commands = match replacement_size {
+            Some(size) => self.scale_up(size, "it replaces an outdated worker", now),
+            None => self.scale_up(desired, reason, now),
+        };
         commands.extend(self.request_diagnoses(now));
         for (id, launch) in &mut self.launches {
             commands.extend(launch.request_stop(id, by_name.get(id.as_str()).copied(), now));
@@ -233,9 +248,6 @@ impl AutoscalerStateMachine {
         let is_waiting = self.count_up_to(LaunchState::Starting) > 0;
         for (id, launch) in &mut self.launches {
             let worker = workers.get(id.as_str()).copied();
-            if !id.starts_with(&self.revision) {
-                launch.retire(worker.is_some(), "its settings or its version were outdated");
-            }
             if let Some((since, reason)) = &self.suspension {
                 launch.retire(worker.is_some(), reason);
                 if launch.record.state == LaunchState::Draining && now.since(*since) >= SUSPENSION_GRACE {
@@ -286,14 +298,16 @@ impl AutoscalerStateMachine {
         self.recent_sizes[0].1
     }
 
-    /// Stops the launches beyond `retained`: those that have not joined, then idle workers, with the least cache first.
+    /// Stops the launches beyond `retained`: those that have not joined, then outdated workers, and then idle ones, with
+    /// the least cache first.
     fn scale_down(&mut self, retained: usize, workers: &BTreeMap<&str, &ObservedWorker>) {
         let surplus = self.count_up_to(LaunchState::Running).saturating_sub(retained);
         let mut candidates = Vec::new();
         for (id, launch) in &mut self.launches {
             let worker = workers.get(id.as_str());
             if launch.record.state <= LaunchState::Running && !worker.is_some_and(|worker| worker.is_pinned) {
-                candidates.push((worker.map(|worker| (worker.is_busy, worker.cache_bytes)), &mut launch.record));
+                let load = worker.map(|worker| (self.revision.is_current(id), worker.is_busy, worker.cache_bytes));
+                candidates.push((load, &mut launch.record));
             }
         }
         candidates.sort_by_key(|(load, record)| (record.state, *load));

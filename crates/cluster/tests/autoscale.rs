@@ -3,7 +3,7 @@
 use sheaf_cluster::Millis;
 use sheaf_cluster::autoscale::{AutoscalePolicy, CPU_SECONDS_PER_ROW, LaunchState, ParallelismLimit, WorkloadDemand};
 
-use crate::simulated_cloud::{CloudFaults, POLICY, SIZE, SeededRandom, SimulatedCloud, TICK_SECONDS};
+use crate::simulated_cloud::{CloudFaults, DeletionMode, POLICY, SIZE, SeededRandom, SimulatedCloud, TICK_SECONDS};
 
 /// Returns endless work for this many workers.
 fn work_for(workers: u32) -> [WorkloadDemand; 1] {
@@ -136,7 +136,7 @@ fn outdated_workers_are_replaced_within_the_maximum_even_without_records() {
         if is_restored {
             cloud.log.clear();
         }
-        cloud.revision = "b";
+        cloud.revision = "b1";
         cloud.fail_over();
         cloud.run(400, &work_for(20));
         assert!(cloud.machines.keys().all(|id| id.starts_with('b')));
@@ -150,15 +150,97 @@ fn changes_and_rollbacks_during_faults_converge() {
         let mut cloud = SimulatedCloud::new(AutoscalePolicy { size: Some(SIZE), ..POLICY }, seed);
         cloud.faults =
             CloudFaults { throttling: 0.2, lost_reply: 0.2, late_machine: 0.1, leader_crash: 0.02, ..CloudFaults::default() };
-        for revision in ["a", "b", "a", "c"] {
+        for revision in ["a1", "b1", "a1", "c1", "c2", "c1", "c3"] {
             cloud.revision = revision;
             cloud.fail_over();
             cloud.run(150, &work_for(20));
         }
         cloud.faults = CloudFaults::default();
         cloud.run(1_500, &work_for(20));
-        assert_eq!(cloud.workers().iter().filter(|worker| worker.name.starts_with('c')).count(), 20, "seed {seed}");
+        assert_eq!(cloud.workers().iter().filter(|worker| worker.name.starts_with("c3")).count(), 20, "seed {seed}");
     }
+}
+
+/// Returns a cluster of `size` busy workers whose leader has just got another revision.
+fn change_revision(size: usize, max: usize, revision: &'static str, deletion: DeletionMode) -> SimulatedCloud {
+    let mut cloud = SimulatedCloud::new(AutoscalePolicy { max, size: Some(SIZE), ..POLICY }, 0);
+    cloud.deletion = deletion;
+    cloud.run(200, &work_for(size as u32));
+    assert_eq!(cloud.workers().len(), size);
+    cloud.revision = revision;
+    cloud.fail_over();
+    cloud
+}
+
+/// Runs a replacement to its end, and returns the number of workers at each tick.
+fn finish_replacement(cloud: &mut SimulatedCloud, size: usize) -> Vec<usize> {
+    let mut counts = Vec::new();
+    while cloud.workers().len() != size || cloud.machines.keys().any(|id| cloud.leader.is_outdated(id)) {
+        assert!(counts.len() < 500, "the replacement is stuck");
+        cloud.run(TICK_SECONDS, &work_for(size as u32));
+        counts.push(cloud.workers().len());
+    }
+    counts
+}
+
+const SLOW_DELETIONS: [DeletionMode; 2] = [DeletionMode::Blocking(Millis(45_000)), DeletionMode::Asynchronous(Millis(45_000))];
+
+#[test]
+fn compatible_workers_are_replaced_in_batches_with_one_call_each() {
+    for deletion in SLOW_DELETIONS {
+        for (size, max, fewest) in [(1, 2, 1), (2, 2, 1), (8, 8, 6), (40, 40, 30)] {
+            let mut cloud = change_revision(size, max, "a2", deletion);
+            assert_eq!(finish_replacement(&mut cloud, size).into_iter().min(), Some(fewest));
+            assert_eq!((cloud.termination_calls, cloud.launch_calls), (size as u64, 2 * size as u64));
+        }
+    }
+}
+
+#[test]
+fn the_pause_for_incompatible_workers_does_not_grow_with_the_cluster() {
+    for deletion in SLOW_DELETIONS {
+        for size in [8, 40] {
+            let mut cloud = change_revision(size, size, "b1", deletion);
+            let idle_ticks = finish_replacement(&mut cloud, size).into_iter().filter(|count| *count == 0).count();
+            // One deletion of 45 s and one boot of 60 s, and at most 30 s for the listing and the calls.
+            assert!(idle_ticks as u64 * TICK_SECONDS <= 135, "{idle_ticks} ticks for {size} workers");
+            assert_eq!((cloud.termination_calls, cloud.launch_calls), (size as u64, 2 * size as u64));
+        }
+    }
+}
+
+#[test]
+fn a_replacement_stops_after_one_batch_if_the_new_machines_fail() {
+    let mut cloud = change_revision(20, 20, "a2", DeletionMode::Immediate);
+    cloud.faults.broken_machine = 1.0;
+    cloud.run(1_000, &work_for(20));
+    cloud.faults.broken_machine = 0.0;
+    assert_eq!(cloud.leader.count_awaiting_replacement(), 15);
+
+    // A rollback keeps the remaining workers.
+    cloud.revision = "a1";
+    cloud.fail_over();
+    assert_eq!(finish_replacement(&mut cloud, 20).into_iter().min(), Some(15));
+}
+
+#[test]
+fn the_only_worker_makes_room_for_a_successor_that_needs_its_place() {
+    for max in [1, 2] {
+        let mut cloud = change_revision(1, max, "a2", DeletionMode::Immediate);
+        cloud.faults.no_capacity = 1.0;
+        cloud.run(60, &work_for(1));
+        assert!(cloud.machines.is_empty());
+    }
+}
+
+#[test]
+fn a_pinned_worker_is_replaced_once_it_is_free() {
+    let mut cloud = change_revision(4, 4, "a2", DeletionMode::Immediate);
+    cloud.machines.values_mut().take(1).for_each(|machine| machine.worker.is_pinned = true);
+    cloud.run(600, &work_for(4));
+    assert_eq!((cloud.workers().len(), cloud.leader.count_awaiting_replacement()), (4, 1));
+    cloud.machines.values_mut().for_each(|machine| machine.worker.is_pinned = false);
+    assert_eq!(finish_replacement(&mut cloud, 4).into_iter().min(), Some(3));
 }
 
 #[test]

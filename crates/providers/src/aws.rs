@@ -21,7 +21,7 @@ use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, LaunchedMachine, MachineDiagnosis
 use api::{AwsClient, AwsRequest, open_bucket};
 use instances::{InstanceReservation, LIVE_STATES, MachineImage, describe_instances, list_instances, terminate_instances};
 
-/// The limit on launches and terminations. EC2 throttles `RunInstances` after a burst of five requests.
+/// The limit on launches, and that on terminations. EC2 throttles `RunInstances` after a burst of five requests.
 const MAX_CONCURRENT_CHANGES: usize = 4;
 /// The time for which other launches skip a pool that had no capacity.
 const EXHAUSTED_PERIOD: Duration = Duration::from_secs(60);
@@ -63,7 +63,8 @@ pub(crate) struct AwsProvider {
     client: AwsClient,
     image: OnceCell<MachineImage>,
     pools: Vec<CapacityPool>,
-    slots: Semaphore,
+    launch_slots: Semaphore,
+    termination_slots: Semaphore,
 }
 
 impl AwsProvider {
@@ -81,7 +82,8 @@ impl AwsProvider {
             client: AwsClient::new(aws, &open_bucket(aws, bundle)?)?,
             image: OnceCell::new(),
             pools: list_pools(file),
-            slots: Semaphore::new(MAX_CONCURRENT_CHANGES),
+            launch_slots: Semaphore::new(MAX_CONCURRENT_CHANGES),
+            termination_slots: Semaphore::new(MAX_CONCURRENT_CHANGES),
         })
     }
 
@@ -148,7 +150,7 @@ impl AwsProvider {
 #[async_trait]
 impl WorkerProvider for AwsProvider {
     async fn launch(&self, launch: &WorkerLaunch) -> Result<LaunchedMachine, ProviderError> {
-        let _slot = self.slots.acquire().await;
+        let _slot = self.launch_slots.acquire().await;
         let mut last_reason = String::new();
         for pool in &self.pools {
             match self.launch_in_pool(launch, pool).await {
@@ -182,7 +184,7 @@ impl WorkerProvider for AwsProvider {
     }
 
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {
-        let _slot = self.slots.acquire().await;
+        let _slot = self.termination_slots.acquire().await;
         let request = describe_instances(&self.cluster_id, &LIVE_STATES).with_filter(&format!("tag:{LAUNCH_TAG}"), &[launch_id]);
         let instances = list_instances(&self.client, &request).await?;
         terminate_instances(&self.client, &instances).await

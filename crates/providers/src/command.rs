@@ -19,7 +19,8 @@ use crate::provider::{LaunchedMachine, MachineDiagnosis, WorkerLaunch, WorkerPro
 /// The exit code with which a command reports that no machine is free: `EX_TEMPFAIL` of `sysexits.h`.
 const NO_CAPACITY_EXIT_CODE: i32 = 75;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
-/// By default, an SSH server drops connections when more than ten are logging in.
+/// The limit on launches and diagnoses, and that on terminations. By default, an SSH server begins to drop connections
+/// when more than ten are logging in.
 const MAX_CONCURRENT_COMMANDS: usize = 8;
 
 #[derive(Debug)]
@@ -27,7 +28,9 @@ pub(crate) struct CommandProvider {
     cluster_id: String,
     settings: CommandSettings,
     workers: WorkerPool,
-    slots: Semaphore,
+    launch_slots: Semaphore,
+    /// A termination may last until its machine is gone, so no other call waits for these.
+    termination_slots: Semaphore,
 }
 
 impl CommandProvider {
@@ -36,7 +39,8 @@ impl CommandProvider {
             cluster_id: file.require_id()?.clone(),
             settings: file.command.clone(),
             workers: file.workers.clone(),
-            slots: Semaphore::new(MAX_CONCURRENT_COMMANDS),
+            launch_slots: Semaphore::new(MAX_CONCURRENT_COMMANDS),
+            termination_slots: Semaphore::new(MAX_CONCURRENT_COMMANDS),
         })
     }
 
@@ -51,7 +55,6 @@ impl CommandProvider {
 
     /// Runs the command of the key `command.KEY`, and returns its standard output.
     async fn run(&self, key: &str, command: Command) -> Result<String, ProviderError> {
-        let _slot = self.slots.acquire().await;
         let output = run_to_end(command, self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)).await?;
         let reason = truncate_message(output.stderr);
         match output.status.code() {
@@ -69,6 +72,7 @@ impl WorkerProvider for CommandProvider {
         command.args(self.workers.extend_arguments(&launch.arguments));
         command.envs(launch.environment.clone()).env("SHEAF_LAUNCH_ID", &launch.id);
         command.env("SHEAF_WORKER_SETUP", self.workers.setup_script());
+        let _slot = self.launch_slots.acquire().await;
         let output = self.run("launch", command).await?;
         let description = output.lines().next().unwrap_or(&launch.id).chars().take(100).collect();
         Ok(LaunchedMachine { description, price_per_hour: self.workers.price_per_hour })
@@ -99,6 +103,7 @@ impl WorkerProvider for CommandProvider {
         }
         let mut command = self.build_command(&self.settings.diagnose);
         command.env("SHEAF_LAUNCH_ID", launch_id);
+        let _slot = self.launch_slots.acquire().await;
         let output = self.run("diagnose", command).await?;
         let (status, log) = match output.strip_prefix("status:") {
             Some(rest) => rest.split_once('\n').unwrap_or((rest, "")),
@@ -110,6 +115,7 @@ impl WorkerProvider for CommandProvider {
     async fn terminate(&self, launch_id: &str) -> Result<(), ProviderError> {
         let mut command = self.build_command(&self.settings.terminate);
         command.env("SHEAF_LAUNCH_ID", launch_id);
+        let _slot = self.termination_slots.acquire().await;
         self.run("terminate", command).await.map(drop)
     }
 

@@ -6,6 +6,7 @@
 mod aws;
 mod changes;
 mod deployer;
+mod external;
 mod home;
 mod host;
 mod kubernetes;
@@ -20,8 +21,9 @@ use std::path::Path;
 use crate::error::{ProviderError, ensure};
 use crate::file::{ClusterFile, ProviderKind};
 use deployer::{ClusterDeployer, ProgressCallback};
+use external::ExternalSettings;
 pub use home::ClusterHome;
-use home::ClusterRecord;
+use home::{AppliedRevision, ClusterRecord};
 use plan::{ClusterPlan, resolve_links};
 pub use rollout::{ClusterProbe, GroupHealth, RolloutError};
 pub use update::UpOptions;
@@ -35,6 +37,8 @@ pub struct ManagedCluster {
     deployer: &'static dyn ClusterDeployer,
     /// The record that the last `up` saved.
     record: Option<ClusterRecord>,
+    /// The external settings that the cluster has had so far, if they are known.
+    earlier_external: Option<ExternalSettings>,
 }
 
 impl ManagedCluster {
@@ -44,7 +48,7 @@ impl ManagedCluster {
             ProviderKind::Kubernetes => &kubernetes::KubernetesDeployer,
             ProviderKind::Aws => &aws::AwsDeployer,
         };
-        Ok(Self { plan: ClusterPlan::new(home, file)?, deployer, record })
+        Ok(Self { plan: ClusterPlan::new(home, file)?, deployer, record, earlier_external: None })
     }
 
     /// Plans a new cluster, or an update of the one in `home`. It changes nothing and makes no request.
@@ -178,13 +182,51 @@ impl ManagedCluster {
         }
     }
 
-    /// Returns one line for each key that differs from the last settings that worked, or `None` for a new cluster.
+    fn applied(&self) -> Option<&AppliedRevision> {
+        self.record.as_ref()?.rollout.as_ref()?.applied.as_ref()
+    }
+
+    /// Adds the credentials and connections from outside the file to the plan. A dry run does not contact the provider.
+    pub async fn read_external_settings(&mut self, is_dry_run: bool, progress: ProgressCallback) -> Result<(), ProviderError> {
+        let is_on_host = matches!(self.plan.file.provider, ProviderKind::Local | ProviderKind::Command);
+        self.earlier_external = self.applied().and_then(|applied| applied.external.clone());
+        let mut external = self.earlier_external.clone().unwrap_or_else(ExternalSettings::with_new_salt);
+        if is_on_host {
+            // After an interruption, the coordinator may have either file.
+            let recorded = self.record.iter().map(|record| &record.file);
+            let files: Vec<&ClusterFile> = recorded.chain(self.applied().map(|applied| &applied.file)).collect();
+            if let Some(running) = host::read_inherited_variables(&self.plan, &files)? {
+                external = external.with_variables(running);
+                self.earlier_external = Some(external.clone());
+            }
+            external = host::merge_shell(&self.plan, &external, progress);
+        }
+        self.plan.external = external;
+        if is_dry_run && !is_on_host {
+            return Ok(());
+        }
+
+        let mut earlier_versions = std::mem::take(&mut self.plan.external.versions);
+        for (name, version) in self.deployer.read_versions(&self.plan).await? {
+            let version = version.unwrap_or_else(|reason| {
+                progress(&format!("warning: `up` cannot tell whether {name} has changed, and may not apply it: {reason}"));
+                earlier_versions.remove(&name).unwrap_or_default()
+            });
+            self.plan.external.versions.insert(name, version);
+        }
+        Ok(())
+    }
+
+    /// Returns one line for each setting that differs from the last ones that worked, or `None` for a new cluster.
     pub fn list_changes(&self) -> Result<Option<Vec<String>>, ProviderError> {
         let old = self.record.as_ref().and_then(|record| match &record.rollout {
             Some(rollout) => rollout.applied.as_ref().map(|applied| &applied.file),
             None => Some(&record.file),
         });
-        old.map(|old| changes::list_changes(old, &self.plan.file)).transpose()
+        let Some(old) = old else { return Ok(None) };
+        let mut lines = changes::list_changes(old, &self.plan.file)?;
+        lines.extend(self.earlier_external.iter().flat_map(|earlier| self.plan.external.list_changes(earlier)));
+        Ok(Some(lines))
     }
 
     /// Returns the keys that hold flags, each with a command line of `sheaf` like the one in which they will be used.

@@ -13,8 +13,9 @@ use async_trait::async_trait;
 use reqwest::{Certificate, Client, Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use sheaf_errors::truncate_message;
+use sheaf_errors::{DiagnosticCode, truncate_message};
 use tokio::sync::Mutex;
+use tracing::warn;
 
 use self::status::{ListedPod, ObjectList, WarningEvent};
 use crate::error::{ProviderError, file_error, require};
@@ -134,9 +135,21 @@ fn find_in_cluster_endpoint() -> Option<String> {
 impl WorkerProvider for KubernetesProvider {
     async fn launch(&self, launch: &WorkerLaunch) -> Result<LaunchedMachine, ProviderError> {
         let name = self.pod_name(&launch.id);
-        let body = pod::build_worker_pod(&self.file, &name, launch)?.to_string();
+        let pod = pod::build_worker_pod(&self.file, &name, launch)?;
         // By default, the server would drop a misspelled field of `kubernetes.pod`.
-        self.call(Method::POST, &format!("{}?fieldValidation=Strict", self.pods_url), &body).await?;
+        let url = format!("{}?fieldValidation=Strict", self.pods_url);
+        let with_disk = pod::add_disk_request(pod.clone());
+        match self.call(Method::POST, &url, &with_disk.as_ref().unwrap_or(&pod).to_string()).await {
+            // A LimitRange or a quota may not allow a request that the operator has never asked for.
+            Err(error @ (ProviderError::Invalid(_) | ProviderError::NoCapacity(_))) if with_disk.is_some() => {
+                self.call(Method::POST, &url, &pod.to_string()).await?;
+                warn!(
+                    code = %DiagnosticCode::ProviderFailed, pod = name, %error,
+                    "started a worker without the default request for disk; request `ephemeral-storage` in `kubernetes.worker_pod`"
+                );
+            }
+            result => drop(result?),
+        }
         Ok(LaunchedMachine { description: format!("pod {name}"), price_per_hour: self.file.workers.price_per_hour })
     }
 

@@ -3,6 +3,7 @@
 //! The coordinator's autoscaler decides how many workers to run, and calls a [`WorkerProvider`]. A [`ManagedCluster`]
 //! creates and removes the coordinators themselves.
 
+mod access_variables;
 mod aws;
 mod command;
 mod deploy;
@@ -21,3 +22,4 @@ pub use error::ProviderError;
 pub use file::{ClusterFile, ProviderKind, WorkerPool};
 pub use provider::{LaunchedMachine, MachineDiagnosis, WorkerLaunch, WorkerProvider};
 pub use registry::open_provider;
+pub use revision::WorkerRevision;

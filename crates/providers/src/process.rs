@@ -143,10 +143,24 @@ impl ProcessTable {
         }
     }
 
+    fn locate_in_proc(&self, name: &str, file: &str) -> Result<Option<PathBuf>, ProviderError> {
+        let pid = if self.is_running(name)? { read_pid(&self.pid_file(name)) } else { None };
+        Ok(pid.map(|pid| PathBuf::from(format!("/proc/{}/{file}", pid.as_raw_nonzero()))).filter(|path| path.exists()))
+    }
+
     /// Returns the executable of a running process, on Linux.
     pub(crate) fn find_program(&self, name: &str) -> Result<Option<PathBuf>, ProviderError> {
-        let pid = if self.is_running(name)? { read_pid(&self.pid_file(name)) } else { None };
-        Ok(pid.map(|pid| PathBuf::from(format!("/proc/{}/exe", pid.as_raw_nonzero()))).filter(|path| path.exists()))
+        self.locate_in_proc(name, "exe")
+    }
+
+    /// Returns the environment of a running process, on Linux and if the system lets its owner read it.
+    pub(crate) fn read_environment(&self, name: &str) -> Result<Option<Vec<(String, String)>>, ProviderError> {
+        let bytes = self.locate_in_proc(name, "environ")?.and_then(|path| std::fs::read(path).ok());
+        // The environment of an exiting process is empty.
+        Ok(bytes.filter(|bytes| !bytes.is_empty()).map(|bytes| {
+            let entries = bytes.split(|byte| *byte == 0).filter_map(|entry| str::from_utf8(entry).ok()?.split_once('='));
+            entries.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+        }))
     }
 
     /// Returns the names of the running processes.

@@ -48,6 +48,18 @@ fn has_reached_limit(status: &v1::AutoscalerStatus) -> bool {
     status.monthly_spending.zip(status.monthly_spending_limit).is_some_and(|(spent, limit)| spent >= limit)
 }
 
+/// Fails if the launches of the current leader show that no worker can start. Otherwise returns the output of the last
+/// one that failed or is stuck.
+fn check_launches(status: &v1::AutoscalerStatus, leader_started_ms: u64, earlier_failures: u64) -> Result<String, CommandError> {
+    let failures = status.launch_failures.saturating_sub(earlier_failures);
+    // The launches of an earlier leader had other settings.
+    let launch = status.failed_launch.clone().filter(|launch| launch.requested_ms >= leader_started_ms).unwrap_or_default();
+    if launch.has_failed && failures > if launch.log_tail.is_empty() { MAX_SILENT_FAILURES } else { 0 } {
+        return Err(failure(format!("{}\n{}", status.problem, launch.log_tail).trim()));
+    }
+    Ok(launch.log_tail)
+}
+
 /// Prints a warning, and returns false because the job has not run.
 fn skip_trial(reason: &str) -> bool {
     print_warning(&format!("the trial job was skipped, because the cluster {reason}; the next `up` tries it again"));
@@ -94,6 +106,9 @@ impl OperatorProbe<'_> {
         if has_reached_limit(&before) {
             return Ok(skip_trial(LIMIT_REACHED));
         }
+        if !self.wait_for_replacement(&mut client, before.launch_failures).await? {
+            return Ok(false);
+        }
 
         let creation = v1::CreateDownloadRequest { namespace: TRIAL_NAMESPACE.to_owned() };
         let output = cluster.data_client().create_download(creation).await?.into_inner();
@@ -128,6 +143,37 @@ impl OperatorProbe<'_> {
         }
     }
 
+    /// Returns true once no outdated worker could run the trial job, or false if it is skipped. Each batch has its own timeout.
+    async fn wait_for_replacement(&self, client: &mut JobClient, earlier_failures: u64) -> Result<bool, CommandError> {
+        let mut remaining = u32::MAX;
+        let mut last_progress = Instant::now();
+        loop {
+            let cluster = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner();
+            let status = cluster.autoscaler.unwrap_or_default();
+            if status.workers_awaiting_replacement == 0 {
+                return Ok(true);
+            }
+            if status.workers_awaiting_replacement < remaining {
+                remaining = status.workers_awaiting_replacement;
+                last_progress = Instant::now();
+                eprintln!("waiting for outdated workers to be replaced: {remaining}");
+            }
+
+            let log = check_launches(&status, cluster.started_ms, earlier_failures)?;
+            if last_progress.elapsed() >= self.trial_timeout {
+                // The remaining workers have tasks or data of running queries.
+                if status.starting_workers == 0 && status.problem.is_empty() {
+                    return Ok(skip_trial(BUSY));
+                }
+                let timeout = self.trial_timeout;
+                return Err(failure(
+                    format!("no new worker joined within the --timeout of {timeout:?}: {}\n{log}", status.problem).trim(),
+                ));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns true when the job has ended, or false if it is skipped. Fails if no worker can start.
     async fn wait_for_trial(&self, client: &mut JobClient, job: &str, earlier_failures: u64) -> Result<bool, CommandError> {
         let start = Instant::now();
@@ -146,17 +192,10 @@ impl OperatorProbe<'_> {
             if has_reached_limit(&status) {
                 return Ok(skip_trial(LIMIT_REACHED));
             }
-            let failures = status.launch_failures.saturating_sub(earlier_failures);
-            // The launches of an earlier leader had other settings.
-            let launch = status.failed_launch.filter(|launch| launch.requested_ms >= cluster.started_ms).unwrap_or_default();
-            let has_failed = launch.has_failed && failures > if launch.log_tail.is_empty() { MAX_SILENT_FAILURES } else { 0 };
-            if has_failed {
-                return Err(failure(format!("{}\n{}", status.problem, launch.log_tail).trim()));
-            }
+            let log = check_launches(&status, cluster.started_ms, earlier_failures)?;
             if start.elapsed() >= self.trial_timeout {
                 let is_busy = cluster.running_jobs > 1 && !cluster.workers.is_empty() && status.problem.is_empty();
-                let message =
-                    format!("it exceeded the --timeout of {:?}: {}\n{}", self.trial_timeout, summary.waiting, launch.log_tail);
+                let message = format!("it exceeded the --timeout of {:?}: {}\n{log}", self.trial_timeout, summary.waiting);
                 return if is_busy { Ok(skip_trial(BUSY)) } else { Err(failure(message.trim())) };
             }
         }

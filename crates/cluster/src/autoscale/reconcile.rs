@@ -19,8 +19,11 @@ const DISCONNECT_GRACE: Millis = Millis(60_000);
 /// no more than the provider can take.
 const MIN_LISTING_DELAY: Millis = Millis(10_000);
 
-/// The time between two requests to terminate the same machine.
-const TERMINATE_INTERVAL: Millis = Millis(10_000);
+/// The time after which a failed termination is repeated.
+const TERMINATION_RETRY_DELAY: Millis = Millis(10_000);
+
+/// The time for which a machine may stay listed after an accepted termination, which is often asynchronous.
+const DELETION_PERIOD: Millis = Millis(60_000);
 
 /// A launch record, with what only the current leader knows about it.
 #[derive(Debug, Default)]
@@ -39,7 +42,10 @@ pub(super) struct TrackedLaunch {
     /// The error of a launch call with an unknown outcome.
     call_error: Option<String>,
     last_connected: Millis,
+    /// When the last termination was requested.
     pub last_terminated: Option<Millis>,
+    /// The time from which that termination may be repeated. It is `None` while its call is queued or running.
+    next_termination: Option<Millis>,
     pub diagnosis: DiagnosisProgress,
     pub is_failure_reported: bool,
 }
@@ -176,11 +182,12 @@ impl TrackedLaunch {
     /// Returns the command that a launch which is being stopped needs now. Even an absent machine is terminated once, so
     /// that the provider can remove what is left of it. A worker is drained even if the provider does not know it.
     pub fn request_stop(&mut self, id: &str, worker: Option<&ObservedWorker>, now: Millis) -> Option<AutoscaleCommand> {
-        let is_due = self.last_terminated.is_none_or(|time| !self.is_absent && now.since(time) >= TERMINATE_INTERVAL);
+        let is_due = self.last_terminated.is_none() || (!self.is_absent && self.next_termination.is_some_and(|time| now >= time));
         match self.record.state {
             LaunchState::Starting | LaunchState::Running => None,
             LaunchState::Terminating if is_due && !self.is_unanswered() && !self.diagnosis.is_awaited(now) => {
                 self.last_terminated = Some(now);
+                self.next_termination = None;
                 Some(AutoscaleCommand::Terminate(id.to_owned()))
             }
             _ => worker.filter(|worker| !worker.is_draining).map(|worker| AutoscaleCommand::Drain(worker.id)),
@@ -221,6 +228,13 @@ impl AutoscalerStateMachine {
                 self.backoff.record_failure(id, &error, now);
                 launch.call_error = Some(error);
             }
+        }
+    }
+
+    /// Records the answer to [`AutoscaleCommand::Terminate`].
+    pub fn record_termination(&mut self, id: &str, is_accepted: bool, now: Millis) {
+        if let Some(launch) = self.launches.get_mut(id) {
+            launch.next_termination = Some(now.plus(if is_accepted { DELETION_PERIOD } else { TERMINATION_RETRY_DELAY }));
         }
     }
 

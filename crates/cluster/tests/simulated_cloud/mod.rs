@@ -1,13 +1,13 @@
 //! Simulated cloud for the autoscaler: machines that boot, stale listings, failing calls, and a log that outlives leaders.
 //!
-//! Every tick asserts that the maximum holds, that each machine has a live record, and that no worker that has work is
-//! terminated without a drain.
+//! Every tick asserts that the maximum holds, that each machine has a live record, that no worker that has work is
+//! terminated without a drain, and that no leader repeats a termination before its answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use sheaf_cluster::autoscale::{
-    AutoscaleCommand, AutoscalePolicy, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchState, ObservedWorker,
-    WorkerSize, WorkloadDemand,
+    AutoscaleCommand, AutoscalePolicy, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchRevision, LaunchState,
+    ObservedWorker, WorkerSize, WorkloadDemand,
 };
 use sheaf_cluster::{Millis, WorkerId};
 
@@ -25,6 +25,20 @@ pub const POLICY: AutoscalePolicy = AutoscalePolicy {
 
 /// The age from which listings show a machine.
 const LISTING_DELAY: Millis = Millis(20_000);
+
+/// The number of termination calls that run at once. The others are queued.
+const TERMINATION_SLOTS: usize = 8;
+
+/// How the cloud removes machines.
+#[derive(Clone, Copy, PartialEq)]
+pub enum DeletionMode {
+    /// A machine vanishes with its worker, or with the call.
+    Immediate,
+    /// A machine stays until a call of this length has ended.
+    Blocking(Millis),
+    /// A machine stays for this time after the call.
+    Asynchronous(Millis),
+}
 
 /// The SplitMix64 generator.
 pub struct SeededRandom(pub u64);
@@ -65,6 +79,8 @@ pub struct SimulatedMachine {
     /// The start of its boot, before which the provider cannot find it.
     created: Millis,
     is_broken: bool,
+    /// The end of its asynchronous deletion.
+    deleted: Option<Millis>,
     pub worker: ObservedWorker,
 }
 
@@ -76,7 +92,9 @@ pub struct SimulatedCloud {
     pub log: BTreeMap<String, LaunchRecord>,
     pub leader: AutoscalerStateMachine,
     pub launch_calls: u64,
-    /// The revision that the next leader gets.
+    pub termination_calls: u64,
+    pub deletion: DeletionMode,
+    /// The revision that the next leader gets: a letter for the compatibility, and a digit for the other settings.
     pub revision: &'static str,
     /// The launches that leaders have reported as failed.
     pub failures: Vec<String>,
@@ -84,6 +102,12 @@ pub struct SimulatedCloud {
     term: u64,
     /// The commands that take effect in the next tick, each with the term that gets the answer.
     in_flight: Vec<(u64, AutoscaleCommand)>,
+    /// The unanswered terminations in order, each with its term and the time for which it has run.
+    terminations: Vec<(u64, String, Millis)>,
+}
+
+fn split_revision(revision: &str) -> LaunchRevision {
+    LaunchRevision { compatibility: revision[..1].to_owned(), settings: revision[1..].to_owned() }
 }
 
 impl SimulatedCloud {
@@ -94,33 +118,42 @@ impl SimulatedCloud {
             random: SeededRandom(seed),
             machines: BTreeMap::new(),
             log: BTreeMap::new(),
-            leader: AutoscalerStateMachine::new(policy, "a", "t0", BTreeMap::new(), Millis(0)),
+            leader: AutoscalerStateMachine::new(policy, split_revision("a1"), "t0", BTreeMap::new(), Millis(0)),
             launch_calls: 0,
-            revision: "a",
+            termination_calls: 0,
+            deletion: DeletionMode::Immediate,
+            revision: "a1",
             failures: Vec::new(),
             policy,
             term: 0,
             in_flight: Vec::new(),
+            terminations: Vec::new(),
         }
     }
 
     pub fn workers(&self) -> Vec<ObservedWorker> {
         let has_booted =
             |machine: &&SimulatedMachine| !machine.is_broken && self.now.since(machine.created) >= self.policy.boot_time;
-        self.machines.values().filter(has_booted).map(|machine| machine.worker.clone()).collect()
+        let is_connected = |machine: &&SimulatedMachine| {
+            let id = &machine.worker.name;
+            let is_refused = !self.leader.is_compatible(id) && self.deletion != DeletionMode::Immediate;
+            !machine.worker.is_draining && machine.deleted.is_none() && !is_refused
+        };
+        self.machines.values().filter(has_booted).filter(is_connected).map(|machine| machine.worker.clone()).collect()
     }
 
     pub fn fail_over(&mut self) {
         self.term += 1;
-        self.leader =
-            AutoscalerStateMachine::new(self.policy, self.revision, &format!("t{}", self.term), self.log.clone(), self.now);
+        let revision = split_revision(self.revision);
+        self.leader = AutoscalerStateMachine::new(self.policy, revision, &format!("t{}", self.term), self.log.clone(), self.now);
     }
 
     pub fn run(&mut self, seconds: u64, workloads: &[WorkloadDemand]) {
         for _ in 0..seconds / TICK_SECONDS {
             self.now = self.now.plus(Millis(TICK_SECONDS * 1_000));
-            // A drained worker exits, which powers its machine off.
-            self.machines.retain(|_, machine| !machine.worker.is_draining);
+            // A drained worker exits, which may power its machine off.
+            self.machines.retain(|_, machine| !machine.worker.is_draining || self.deletion != DeletionMode::Immediate);
+            self.advance_terminations();
             if let Some(lifetime) = self.faults.worker_lifetime {
                 self.machines.retain(|_, machine| self.now.since(machine.created) < self.policy.boot_time.plus(lifetime));
             }
@@ -155,9 +188,36 @@ impl SimulatedCloud {
             if let AutoscaleCommand::Terminate(id) = &command {
                 let is_connected = workers.iter().any(|worker| worker.name == *id);
                 assert!(!is_connected || self.log[id].joined.is_none(), "{id} is terminated without a drain");
+                assert!(!self.terminations.iter().any(|call| call.0 == self.term && call.1 == *id), "{id} is terminated twice");
+                self.termination_calls += 1;
+                self.terminations.push((self.term, id.clone(), Millis(0)));
+            } else {
+                self.in_flight.push((self.term, command));
             }
-            self.in_flight.push((self.term, command));
         }
+    }
+
+    fn advance_terminations(&mut self) {
+        let (slots, call_time, deletion_time) = match self.deletion {
+            DeletionMode::Immediate => (usize::MAX, Millis(0), Millis(0)),
+            DeletionMode::Blocking(time) => (TERMINATION_SLOTS, time, Millis(0)),
+            DeletionMode::Asynchronous(time) => (TERMINATION_SLOTS, Millis(0), time),
+        };
+        for (position, (term, id, elapsed)) in std::mem::take(&mut self.terminations).into_iter().enumerate() {
+            let elapsed = elapsed.plus(Millis(if position < slots { TICK_SECONDS * 1_000 } else { 0 }));
+            if position >= slots || elapsed < call_time {
+                self.terminations.push((term, id, elapsed));
+                continue;
+            }
+            let is_accepted = !self.random.chance(self.faults.throttling);
+            if let Some(machine) = self.machines.get_mut(&id).filter(|machine| is_accepted && machine.created <= self.now) {
+                machine.deleted.get_or_insert(self.now.plus(deletion_time));
+            }
+            if term == self.term {
+                self.leader.record_termination(&id, is_accepted, self.now);
+            }
+        }
+        self.machines.retain(|_, machine| machine.deleted.is_none_or(|time| self.now < time));
     }
 
     fn execute(&mut self, command: AutoscaleCommand, is_awaited: bool) {
@@ -171,9 +231,6 @@ impl SimulatedCloud {
             }
             AutoscaleCommand::Drain(worker) if is_awaited => {
                 self.machines.values_mut().for_each(|machine| machine.worker.is_draining |= machine.worker.id == worker);
-            }
-            AutoscaleCommand::Terminate(id) if !is_throttled => {
-                self.machines.retain(|name, machine| *name != id || machine.created > self.now);
             }
             AutoscaleCommand::List if is_awaited => {
                 let visible = self.machines.iter().filter(|(_, machine)| self.now.since(machine.created) >= LISTING_DELAY);
@@ -213,7 +270,7 @@ impl SimulatedCloud {
         };
         let is_broken = self.random.chance(self.faults.broken_machine);
         let created = self.now.plus(Millis(if self.random.chance(self.faults.late_machine) { 270_000 } else { 0 }));
-        self.machines.insert(id.to_owned(), SimulatedMachine { created, is_broken, worker });
+        self.machines.insert(id.to_owned(), SimulatedMachine { created, is_broken, deleted: None, worker });
         match self.random.chance(self.faults.lost_reply) {
             true => LaunchOutcome::Unknown("timed out".to_owned()),
             false => LaunchOutcome::Created { machine: id.to_owned(), price_per_hour: None },

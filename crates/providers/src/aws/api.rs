@@ -135,6 +135,7 @@ struct ResourcePage<T> {
         alias = "reservationSet",
         alias = "routeTableSet",
         alias = "securityGroupInfo",
+        alias = "snapshotSet",
         alias = "subnetSet",
         alias = "volumeSet",
         alias = "vpcEndpointSet"

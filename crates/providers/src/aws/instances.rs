@@ -117,6 +117,9 @@ struct ImageDevice {
 #[serde(rename_all = "camelCase")]
 struct ImageSnapshot {
     volume_size: Option<u32>,
+    snapshot_id: Option<String>,
+    #[serde(default)]
+    encrypted: bool,
 }
 
 impl MachineImage {
@@ -124,6 +127,11 @@ impl MachineImage {
     pub(crate) fn root_size(&self) -> u32 {
         let root = self.block_device_mapping.item.iter().find(|device| device.device_name == self.root_device_name);
         root.and_then(|device| device.ebs.as_ref()?.volume_size).unwrap_or(1)
+    }
+
+    pub(crate) fn list_encrypted_snapshots(&self) -> Vec<&str> {
+        let snapshots = self.block_device_mapping.item.iter().filter_map(|device| device.ebs.as_ref());
+        snapshots.filter(|snapshot| snapshot.encrypted).filter_map(|snapshot| snapshot.snapshot_id.as_deref()).collect()
     }
 }
 

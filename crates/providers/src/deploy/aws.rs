@@ -3,6 +3,7 @@
 mod additions;
 mod bundle;
 mod coordinators;
+mod disk_keys;
 mod disks;
 mod executable;
 mod machines;
@@ -175,7 +176,23 @@ impl ClusterDeployer for AwsDeployer {
         Ok(format!("the region {} of the AWS account {account}", plan.file.aws.region))
     }
 
-    async fn check_access(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
+    async fn read_versions(&self, plan: &ClusterPlan) -> Result<Vec<(String, Result<String, String>)>, ProviderError> {
+        let Some(name) = &plan.file.aws.connections_parameter else { return Ok(Vec::new()) };
+        let (client, _) = connect(plan)?;
+        // The value is not decrypted. A parameter that is created again begins with the version 1.
+        let version =
+            match client.call(&AwsRequest::ssm("GetParameter", &json!({"Name": name}))).await.map_err(ProviderError::from) {
+                Ok(text) => {
+                    let response: Value = serde_json::from_str(&text)?;
+                    Ok(format!("{} {}", response["Parameter"]["Version"], response["Parameter"]["LastModifiedDate"]))
+                }
+                Err(ProviderError::Invalid(reason)) => Err(reason),
+                Err(error) => return Err(error),
+            };
+        Ok(vec![(format!("the parameter {name}"), version)])
+    }
+
+    async fn check_access(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError> {
         let (client, bucket) = connect(plan)?;
         bundle::list_bundles(&bucket, plan).await?;
         let image = machines::check_machines(&client, plan).await?;
@@ -186,7 +203,7 @@ impl ClusterDeployer for AwsDeployer {
             )?;
         }
         let subnets = subnets::find_subnets(&client, plan).await?;
-        subnets::check_subnets(&client, plan, &subnets).await?;
+        subnets::check_subnets(&client, plan, &subnets, progress).await?;
         network::check_security_groups(&client, plan, &subnets[0].vpc_id).await?;
         roles::check_roles(&client, plan).await
     }
@@ -218,7 +235,7 @@ impl ClusterDeployer for AwsDeployer {
 
         progress("setting up the roles, the security group and the addresses");
         let obsolete = additions::record_additions(plan)?;
-        roles::apply_roles(&client, plan, &obsolete).await?;
+        roles::apply_roles(&client, plan, &obsolete, progress).await?;
         store_authority(&client, plan).await?;
         let network = network::ensure_network(&client, plan).await?;
         network.update_firewall(&client, plan, &obsolete).await?;

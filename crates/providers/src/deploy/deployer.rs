@@ -1,8 +1,8 @@
 //! Deployer interface: the part of `sheaf cluster up` and `down` that depends on the provider.
 //!
-//! `up` calls `check_access`, `identify_program`, `inspect` and `prepare`. It then starts the coordinators that do not
-//! work, replaces the outdated ones one at a time, and calls `clean_up`. A rollback repeats the calls from `inspect` on,
-//! with the previous plan. Every call may be interrupted and repeated.
+//! `up` calls `read_versions`, `check_access`, `identify_program`, `inspect` and `prepare`. It then starts the coordinators
+//! that do not work, replaces the outdated ones one at a time, and calls `clean_up`. A rollback repeats the calls from
+//! `inspect` on, with the previous plan. Every call may be interrupted and repeated.
 
 use async_trait::async_trait;
 
@@ -33,8 +33,12 @@ pub(super) trait ClusterDeployer: Sync {
     /// Returns the place that the user's credentials lead to, such as an account and a region.
     async fn find_scope(&self, plan: &ClusterPlan) -> Result<String, ProviderError>;
 
+    /// Returns the name and the version of each file, parameter or Secret from which the machines read credentials, or
+    /// the reason why the version is unknown. That of a missing one is empty.
+    async fn read_versions(&self, plan: &ClusterPlan) -> Result<Vec<(String, Result<String, String>)>, ProviderError>;
+
     /// Checks all that can be checked without creating anything, including the settings that `destroy` depends on.
-    async fn check_access(&self, plan: &ClusterPlan) -> Result<(), ProviderError>;
+    async fn check_access(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError>;
 
     /// Returns the value for [`ClusterPlan::program`], such as a checksum or an image.
     async fn identify_program(&self, plan: &ClusterPlan) -> Result<String, ProviderError>;

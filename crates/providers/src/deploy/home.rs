@@ -13,6 +13,7 @@ use sheaf_runtime::pki::{CA_CERTIFICATE, CertificateAuthority, CertificateSpec, 
 use sheaf_runtime::tls::TlsFiles;
 use tokio::process::Command;
 
+use super::external::ExternalSettings;
 use crate::error::{ProviderError, file_error};
 use crate::file::ClusterFile;
 use crate::process::{ProcessTable, background_command, current_program};
@@ -54,6 +55,9 @@ pub(super) struct AppliedRevision {
     pub(super) managed_arguments: Vec<String>,
     /// Whether only the coordinators are known to work.
     pub(super) needs_trial: bool,
+    /// It is absent if Sheaf 0.5 or earlier last ran `up`.
+    #[serde(default)]
+    pub(super) external: Option<ExternalSettings>,
 }
 
 /// The directory `clusters/NAME` in the user's configuration directory.

@@ -1,18 +1,21 @@
 //! Deployment on the operator's machine: one coordinator in the background, for the providers `local` and `command`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use sheaf_runtime::auth::PeerRole;
 use sheaf_runtime::pki::write_atomically;
 
 use super::deployer::{ClusterDeployer, CoordinatorStatus, ProgressCallback};
+use super::external::{ExternalSettings, VariableMap, find_nested, read_shell, select_variables};
 use super::plan::ClusterPlan;
 use super::programs;
+use crate::access_variables::EXTERNAL_REVISION_VARIABLE;
 use crate::error::{ProviderError, ensure, file_error, require};
-use crate::file::{ProviderKind, UiSettings};
+use crate::file::{ClusterFile, ProviderKind, UiSettings};
 use crate::http::RetryTimer;
 use crate::process::{background_command, current_program};
 use crate::registry::open_provider;
@@ -21,6 +24,8 @@ const PROCESS_NAME: &str = "coordinator";
 /// The file with the revision of the coordinator that was started last.
 const REVISION_FILE: &str = "coordinator.revision";
 const TERMINATION_PERIOD: Duration = Duration::from_secs(300);
+/// The time for which a machine may stay listed before its termination is repeated.
+const DELETION_PERIOD: Duration = Duration::from_secs(60);
 
 pub(super) struct HostDeployer;
 
@@ -76,6 +81,51 @@ fn format_autoscale_file(plan: &ClusterPlan) -> Result<String, ProviderError> {
     Ok(serde_json::to_string_pretty(&file)?)
 }
 
+/// Returns the access variables that the running coordinator has from a shell, and not from one of `files`.
+pub(super) fn read_inherited_variables(plan: &ClusterPlan, files: &[&ClusterFile]) -> Result<Option<VariableMap>, ProviderError> {
+    let Some(environment) = plan.home.processes().read_environment(PROCESS_NAME)? else { return Ok(None) };
+    let is_from_file = |name: &String| files.iter().any(|file| file.coordinators.environment.contains_key(name));
+    Ok(Some(select_variables(environment.into_iter().filter(|(name, _)| !is_from_file(name)).collect())))
+}
+
+/// Applies the variables of this shell, and tells the operator about those that it lacks.
+pub(super) fn merge_shell(plan: &ClusterPlan, earlier: &ExternalSettings, progress: ProgressCallback) -> ExternalSettings {
+    let (merged, kept) = earlier.merge_shell(&read_shell(), &plan.file.coordinators.environment);
+    let names = kept.join(", ");
+    if merged.has_unknown_values() {
+        progress(&format!(
+            "warning: this shell lacks {names}, which the cluster has had; Sheaf stores no secrets, so a coordinator that starts \
+             now lacks them too; set them and repeat this command"
+        ));
+    } else if !kept.is_empty() {
+        progress(&format!(
+            "note: the cluster keeps {names}, which this shell lacks; to remove a variable, give it an empty value"
+        ));
+    }
+    merged
+}
+
+/// Returns the files from which the coordinator and its workers take keys.
+fn list_credential_files(plan: &ClusterPlan) -> Vec<PathBuf> {
+    let variables = plan.coordinator_environment();
+    let mut files = Vec::from_iter(plan.file.ui.iter().flat_map(|ui| &ui.certificate).map(PathBuf::from));
+    for (scheme, variable, default) in [
+        ("s3://", "AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials"),
+        ("s3://", "AWS_CONFIG_FILE", ".aws/config"),
+        ("gs://", "GOOGLE_APPLICATION_CREDENTIALS", ".config/gcloud/application_default_credentials.json"),
+    ] {
+        if plan.locations().iter().any(|location| location.starts_with(scheme)) {
+            let in_home = std::env::var_os("HOME").map(|home| Path::new(&home).join(default));
+            files.extend(variables.get(variable).map(PathBuf::from).or(in_home));
+        }
+    }
+    // The coordinator reports a value that is not JSON.
+    if let Some(Ok(stores)) = variables.get("SHEAF_STORES").map(|text| text.parse::<serde_json::Value>()) {
+        files.extend(find_nested(&stores, "key_file").into_iter().filter_map(|path| path.as_str()).map(PathBuf::from));
+    }
+    files
+}
+
 #[async_trait]
 impl ClusterDeployer for HostDeployer {
     fn validate(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
@@ -104,7 +154,16 @@ impl ClusterDeployer for HostDeployer {
         Ok(name.map_or_else(|| "this machine".to_owned(), |name| format!("the machine {}", name.trim())))
     }
 
-    async fn check_access(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
+    async fn read_versions(&self, plan: &ClusterPlan) -> Result<Vec<(String, Result<String, String>)>, ProviderError> {
+        let mut versions = Vec::new();
+        for path in list_credential_files(plan) {
+            let version = if path.exists() { programs::identify(&path) } else { Ok(String::new()) };
+            versions.push((format!("the file {}", path.display()), version.map_err(|error| error.to_string())));
+        }
+        Ok(versions)
+    }
+
+    async fn check_access(&self, plan: &ClusterPlan, _progress: ProgressCallback) -> Result<(), ProviderError> {
         // The coordinator creates the store.
         for location in plan.file.allow.iter().filter(|location| !location.contains("://")) {
             let exists = Path::new(location).is_dir() || Path::new(&plan.store).starts_with(location);
@@ -162,7 +221,12 @@ impl ClusterDeployer for HostDeployer {
         command.arg("coordinator").arg("--listen").arg(listen_address(plan).to_string()).arg("--autoscale").arg(path);
         command.arg("--state").arg(state_directory(plan)).arg("--pki").arg(home.pki_directory());
         command.arg("--tls-ca").arg(tls.ca).arg("--tls-cert").arg(tls.certificate).arg("--tls-key").arg(tls.key);
-        command.args(ui_arguments).args(plan.coordinator_arguments()).envs(&plan.file.coordinators.environment);
+        // A rollback must not inherit the variables that have failed.
+        for name in select_variables(read_shell()).keys() {
+            command.env_remove(name);
+        }
+        command.env_remove(EXTERNAL_REVISION_VARIABLE).envs(plan.coordinator_environment());
+        command.args(ui_arguments).args(plan.coordinator_arguments());
         home.start_server(PROCESS_NAME, command)
     }
 
@@ -180,18 +244,21 @@ impl ClusterDeployer for HostDeployer {
         link_worker_directory(plan)?;
         let provider = open_provider(&plan.file, &state_directory(plan))?;
         let mut timer = RetryTimer::new(TERMINATION_PERIOD);
+        let mut answered: BTreeMap<String, Instant> = BTreeMap::new();
         loop {
-            let ids = provider.list().await?;
+            let mut ids = provider.list().await?;
             if ids.is_empty() {
                 return Ok(());
             }
             if !timer.has_time_left() {
                 return Err(ProviderError::Transient(format!("these workers are still listed: {}", ids.join(", "))));
             }
+            ids.retain(|id| answered.get(id).is_none_or(|time| time.elapsed() >= DELETION_PERIOD));
             let terminations: Vec<_> = ids.iter().map(|id| provider.terminate(id)).collect();
             for result in futures::future::join_all(terminations).await {
                 result?;
             }
+            answered.extend(ids.into_iter().map(|id| (id, Instant::now())));
             timer.pause().await;
         }
     }

@@ -7,12 +7,15 @@ mod kubectl;
 mod objects;
 mod volumes;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use serde_json::json;
 
 use self::objects::REVISION_ANNOTATION;
 use super::deployer::{ClusterDeployer, CoordinatorStatus, ProgressCallback};
+use super::external::find_nested;
 use super::plan::ClusterPlan;
 use crate::error::{ProviderError, ensure};
 use crate::http::RetryTimer;
@@ -44,6 +47,20 @@ async fn find_pod(plan: &ClusterPlan, index: usize) -> Result<Option<ListedPod>,
 
 fn read_revision(pod: &ListedPod) -> &str {
     pod.metadata.annotations.get(REVISION_ANNOTATION).map_or("0.4", String::as_str)
+}
+
+/// Returns the Secrets and ConfigMaps from which containers take variables, which they read only when they start.
+fn list_variable_sources(plan: &ClusterPlan) -> BTreeSet<String> {
+    let settings = &plan.file.kubernetes;
+    let fields = json!([settings.container, settings.pod, settings.worker_pod, settings.coordinator_pod]);
+    let mut objects = BTreeSet::new();
+    for (key, kind) in
+        [("secretRef", "secret"), ("secretKeyRef", "secret"), ("configMapRef", "configmap"), ("configMapKeyRef", "configmap")]
+    {
+        let names = find_nested(&fields, key).into_iter().filter_map(|reference| reference["name"].as_str());
+        objects.extend(names.map(|name| format!("{kind}/{name}")));
+    }
+    objects
 }
 
 /// Runs a command as a dry run on the server.
@@ -95,7 +112,24 @@ impl ClusterDeployer for KubernetesDeployer {
         Ok(format!("the namespace {} of {server}", plan.file.kubernetes.namespace))
     }
 
-    async fn check_access(&self, plan: &ClusterPlan) -> Result<(), ProviderError> {
+    async fn read_versions(&self, plan: &ClusterPlan) -> Result<Vec<(String, Result<String, String>)>, ProviderError> {
+        let mut versions = Vec::new();
+        for object in list_variable_sources(plan) {
+            let arguments = ["get", object.as_str(), "--ignore-not-found", "--output=jsonpath={.metadata.resourceVersion}"];
+            let version = kubectl::run(plan, &arguments, "").await.map_err(|error| error.to_string());
+            versions.push((object, version));
+        }
+        Ok(versions)
+    }
+
+    async fn check_access(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError> {
+        if objects::has_implicit_affinity(plan) {
+            progress(
+                "warning: the UI's load balancer has `sessionAffinity: ClientIP`, which EKS rejects without the AWS Load Balancer \
+                 Controller; there, add `sessionAffinity: None` and `selector: {apps.kubernetes.io/pod-index: \"0\"}` to \
+                 `kubernetes.ui_service.spec`; elsewhere, set `sessionAffinity: ClientIP` to hide this warning",
+            );
+        }
         // Admission rules apply only to pods, and not to a StatefulSet's template.
         check_objects(plan, &["create", "--filename=-"], &objects::format_trial_pods(plan)?).await?;
         check_objects(plan, &APPLY, &objects::format_trial_objects(plan)?).await?;

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
+use super::external::{ExternalSettings, VariableMap};
 use super::home::{AppliedRevision, ClusterHome};
+use crate::access_variables::EXTERNAL_REVISION_VARIABLE;
 use crate::error::{ProviderError, ensure, require};
 use crate::file::{ClusterFile, ProviderKind, UiSettings, has_flag};
 
@@ -25,6 +27,7 @@ pub(super) struct ClusterPlan {
     pub(super) program: String,
     /// The coordinator flags that `up` adds to those of the file: backups, retention and a restore.
     pub(super) managed_arguments: Vec<String>,
+    pub(super) external: ExternalSettings,
 }
 
 impl ClusterPlan {
@@ -45,17 +48,18 @@ impl ClusterPlan {
             home: home.clone(),
             program: String::new(),
             managed_arguments: Vec::new(),
+            external: ExternalSettings::default(),
         })
     }
 
-    pub(super) fn with_revision(&self, applied: &AppliedRevision) -> Self {
+    pub(super) fn with_revision(&self, applied: &AppliedRevision, external: ExternalSettings) -> Self {
         let AppliedRevision { file, program, managed_arguments, .. } = applied.clone();
-        Self { file, program, managed_arguments, ..self.clone() }
+        Self { file, program, managed_arguments, external, ..self.clone() }
     }
 
     pub(super) fn to_applied(&self, needs_trial: bool) -> AppliedRevision {
-        let Self { file, program, managed_arguments, .. } = self.clone();
-        AppliedRevision { file, program, managed_arguments, needs_trial }
+        let Self { file, program, managed_arguments, external, .. } = self.clone();
+        AppliedRevision { file, program, managed_arguments, needs_trial, external: Some(external) }
     }
 
     pub(super) fn has_coordinator_flag(&self, flag: &str) -> bool {
@@ -78,6 +82,14 @@ impl ClusterPlan {
     /// Returns those flags without `--store` and `--allow`.
     pub(super) fn coordinator_options(&self) -> Vec<String> {
         [self.managed_arguments.as_slice(), self.file.coordinators.arguments.as_slice()].concat()
+    }
+
+    /// Returns the coordinators' variables. The last one makes them replace their workers if an external setting changes.
+    pub(super) fn coordinator_environment(&self) -> VariableMap {
+        let mut variables = self.external.variables.clone();
+        variables.extend(self.file.coordinators.environment.clone());
+        variables.extend(self.external.revision().map(|revision| (EXTERNAL_REVISION_VARIABLE.to_owned(), revision)));
+        variables
     }
 
     /// Returns the flags for the section `ui`, given the paths of the coordinator's own certificate and key.
@@ -103,7 +115,8 @@ impl ClusterPlan {
         file.aws.clients.clear();
         file.aws.program = None;
         file.aws.credentials = None;
-        let text = serde_json::to_string(&(file, &self.program, &self.managed_arguments))?;
+        let mut text = serde_json::to_string(&(file, &self.program, &self.managed_arguments))?;
+        text.extend(self.external.revision());
         Ok(format!("{:x}", Sha256::digest(text))[..16].to_owned())
     }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::deployer::ProgressCallback;
+use super::external::ExternalSettings;
 use super::home::{AppliedRevision, ClusterRecord, RolloutRecord};
 use super::plan::ClusterPlan;
 use super::rollout::{ClusterProbe, Rollout, RolloutError, RolloutScope};
@@ -39,14 +40,14 @@ impl ManagedCluster {
         if let Some(source) = restore {
             self.check_removed(source)?;
         }
-        self.deployer.check_access(&self.plan).await?;
+        self.deployer.check_access(&self.plan, progress).await?;
         if let Some(source) = self.source().filter(|_| !self.was_created_from(path)) {
             progress(&format!("warning: this changes the cluster of {source}; a second cluster needs another `name`"));
         }
 
         let mut plan = ClusterPlan { program: self.deployer.identify_program(&self.plan).await?, ..self.plan.clone() };
         let applied = self.find_applied(&plan).await?;
-        let previous = applied.as_ref().map(|applied| plan.with_revision(applied));
+        let previous = applied.as_ref().map(|applied| plan.with_revision(applied, self.find_fallback_settings()));
         if let Some(previous) = &previous {
             // The coordinators ignore a restore that they have done, and dropping the flag would restart them.
             plan.managed_arguments
@@ -81,6 +82,14 @@ impl ManagedCluster {
             save(&plan, applied.clone())?;
         }
 
+        if plan.external.has_unknown_values() {
+            // Only a coordinator that keeps running still has these variables.
+            let revision = Some(plan.revision()?);
+            if self.deployer.inspect(&plan).await?.iter().any(|member| member.revision != revision) {
+                plan.external.forget_unknown_values();
+            }
+        }
+
         let revision = plan.revision()?;
         let is_changed = previous.as_ref().map(ClusterPlan::revision).transpose()?.as_ref() != Some(&revision);
         let fallback =
@@ -88,7 +97,10 @@ impl ManagedCluster {
         let attempt = async {
             let addresses =
                 rollout.apply(&plan, if is_restoring { RolloutScope::Restore } else { RolloutScope::Outdated }).await?;
-            let mut needs_trial = is_changed || applied.as_ref().is_some_and(|applied| applied.needs_trial);
+            let tried_external = applied.as_ref().and_then(|applied| applied.external.as_ref()?.revision());
+            let mut needs_trial = is_changed
+                || tried_external != plan.external.revision()
+                || applied.as_ref().is_some_and(|applied| applied.needs_trial);
             if fallback.is_none() {
                 save(&plan, Some(plan.to_applied(needs_trial)))?;
             }
@@ -119,6 +131,9 @@ impl ManagedCluster {
                     if let Err(failure) = self.deployer.clean_up(&previous).await {
                         progress(&format!("warning: resources of the failed change remain until the next `up`: {failure}"));
                     }
+                    for name in plan.external.list_new_versions(&previous.external) {
+                        progress(&format!("warning: a rollback cannot restore {name}; correct it and repeat this command"));
+                    }
                     "the change was rolled back, and the cluster runs with its previous settings".to_owned()
                 }
                 Err(failure) => format!("the rollback failed too; correct the cause and repeat this command: {failure}"),
@@ -126,6 +141,20 @@ impl ManagedCluster {
         }
         progress(&format!("note: {note}"));
         Err(error)
+    }
+
+    /// Returns the external settings for a rollback. If the earlier variables are lost, it can only use the present ones.
+    fn find_fallback_settings(&self) -> ExternalSettings {
+        let present = &self.plan.external;
+        match &self.earlier_external {
+            Some(earlier) if !earlier.has_unknown_values() => earlier.clone(),
+            Some(earlier) => earlier.clone().with_variables(present.variables.clone()),
+            None => {
+                let mut settings = present.clone();
+                settings.versions.clear();
+                settings
+            }
+        }
     }
 
     /// Returns the last revision that worked, if the cluster has ever run.
@@ -137,7 +166,7 @@ impl ManagedCluster {
         // Sheaf 0.4 recorded only the file.
         let mut old = ClusterPlan::new(&plan.home, record.file.clone())?;
         old.program = self.deployer.adopt_program(&old).await?.unwrap_or_else(|| plan.program.clone());
-        Ok(Some(old.to_applied(/* needs_trial */ false)))
+        Ok(Some(AppliedRevision { external: None, ..old.to_applied(/* needs_trial */ false) }))
     }
 
     /// Returns the flag with which an earlier `up` began to create this cluster from `source`. The coordinators may have

@@ -9,6 +9,9 @@ use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, WORKER_PORT, WorkerLaunch};
 /// The user of `deploy/Containerfile`.
 const USER_ID: u32 = 10001;
 pub(super) const CONTAINER_NAME: &str = "sheaf";
+const DISK_RESOURCE: &str = "ephemeral-storage";
+/// The disk for spills, shuffles and Python packages. It is the most that GKE Autopilot gives an ordinary pod.
+const DEFAULT_DISK_REQUEST: &str = "10Gi";
 
 /// Merges maps by key and containers by name, and concatenates other lists. Any other value replaces the target.
 pub(crate) fn merge(target: &mut Value, addition: Value) {
@@ -78,6 +81,17 @@ pub(crate) fn build_pod_spec(settings: &KubernetesSettings, container_fields: Va
     merge(&mut spec, pod_fields);
     merge(&mut spec, Value::Object(settings.pod.clone()));
     spec
+}
+
+/// Returns a worker's pod with the default request for disk space, unless the cluster file has a request or a limit.
+pub(super) fn add_disk_request(mut pod: Value) -> Option<Value> {
+    let resources = pod.pointer_mut("/spec/containers/0/resources")?;
+    if ["limits", "requests"].into_iter().any(|kind| resources.get(kind).is_some_and(|amounts| !amounts[DISK_RESOURCE].is_null()))
+    {
+        return None;
+    }
+    merge(resources, json!({"requests": {DISK_RESOURCE: DEFAULT_DISK_REQUEST}}));
+    Some(pod)
 }
 
 pub(crate) fn build_worker_pod(file: &ClusterFile, name: &str, launch: &WorkerLaunch) -> Result<Value, ProviderError> {

@@ -3,11 +3,19 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use sheaf_storage::timestamp::{format_rfc3339, now_ns};
 
 use super::pod::CONTAINER_NAME;
 
 /// The reasons for which a container waits during a normal start.
 const NORMAL_REASONS: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
+
+/// The reasons that the kubelet may overcome by itself, as after an outage of the registry.
+const RETRIED_REASONS: [&str; 5] =
+    ["ErrImagePull", "ImagePullBackOff", "RegistryUnavailable", "CreateContainerError", "CreateContainerConfigError"];
+
+/// The time that it gets for that. It repeats a pull after 10, 20 and 40 seconds.
+const RETRY_PERIOD_NS: i64 = 90_000_000_000;
 
 #[derive(Deserialize)]
 pub(crate) struct ObjectList<T> {
@@ -21,6 +29,7 @@ pub(crate) struct ObjectMetadata {
     pub(crate) uid: String,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) annotations: BTreeMap<String, String>,
+    creation_timestamp: Option<String>,
     pub(crate) deletion_timestamp: Option<String>,
 }
 
@@ -34,6 +43,8 @@ pub(crate) struct ListedPod {
 #[serde(default, rename_all = "camelCase")]
 struct PodStatus {
     phase: String,
+    /// When the kubelet accepted the pod.
+    start_time: Option<String>,
     reason: String,
     message: String,
     conditions: Vec<PodCondition>,
@@ -132,10 +143,14 @@ impl ListedPod {
             || self.containers().any(|container| container.name == CONTAINER_NAME && container.state.terminated.is_some())
     }
 
-    /// Returns whether a container cannot be created, or has failed again after a restart.
+    /// Returns whether a container cannot be created even after retries, or has failed again after a restart.
     pub(crate) fn is_failing(&self) -> bool {
+        // Kubernetes writes times in UTC and to the second, so they are ordered like their texts.
+        let started = self.status.start_time.as_ref().or(self.metadata.creation_timestamp.as_ref());
+        let is_new = started.is_some_and(|time| *time > format_rfc3339(now_ns() - RETRY_PERIOD_NS));
+        let is_final = |wait: &StateDetails| !is_new || !RETRIED_REASONS.contains(&wait.reason.as_str());
         self.containers().any(|container| {
-            container.find_obstacle().is_some() || (container.restart_count > 0 && container.find_crash().is_some())
+            container.find_obstacle().is_some_and(is_final) || (container.restart_count > 0 && container.find_crash().is_some())
         })
     }
 
@@ -153,5 +168,29 @@ impl ListedPod {
     /// Returns the end of the log of a container that has failed, or nothing.
     pub(crate) fn crash_log(&self) -> &str {
         self.containers().find_map(ContainerStatus::find_crash).map_or("", |end| end.message.trim_end())
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_pull_counts_only_after_the_kubelet_has_retried_it() {
+        for (reason, age_seconds, is_failing) in [
+            ("ErrImagePull", 5, false),
+            ("ImagePullBackOff", 30, false),
+            ("ImagePullBackOff", 120, true),
+            ("InvalidImageName", 5, true),
+            ("ContainerCreating", 120, false),
+        ] {
+            let started = format_rfc3339(now_ns() - age_seconds * 1_000_000_000);
+            let status = json!({"startTime": started, "containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
+            let pod = ListedPod::deserialize(json!({"metadata": {}, "status": status})).unwrap();
+            assert_eq!(pod.is_failing(), is_failing, "{reason} after {age_seconds} s");
+        }
     }
 }

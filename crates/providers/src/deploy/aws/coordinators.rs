@@ -150,6 +150,7 @@ impl<'a> CoordinatorLaunch<'a> {
         let plan = self.plan;
         // The file of `--autoscale` names the resources that have been created, and nothing on the operator's machine.
         let mut file = plan.file.clone();
+        file.coordinators.environment = plan.coordinator_environment();
         file.aws.clients.clear();
         file.aws.program = None;
         file.aws.credentials = Some("role".to_owned());

@@ -114,12 +114,18 @@ pub(super) fn member_name(plan: &ClusterPlan, index: usize) -> String {
     format!("{}-coordinator-{}", plan.id, index + 1)
 }
 
+/// Returns a CIDR block as EC2 stores it, without the bits of the host, or `None` if it is invalid.
+fn canonicalize_block(block: &str) -> Option<String> {
+    let (address, length) = block.split_once('/')?;
+    let length = length.parse::<u32>().ok().filter(|length| *length <= 32)?;
+    let mask = u32::MAX.checked_shl(32 - length).unwrap_or(0);
+    Some(format!("{}/{length}", address.parse::<Ipv4Addr>().ok()? & Ipv4Addr::from_bits(mask)))
+}
+
 pub(super) fn check_clients(clients: &[String]) -> Result<(), ProviderError> {
     ensure(!clients.is_empty(), "set `aws.clients` to the addresses from which you connect, such as [203.0.113.7/32]")?;
     for block in clients {
-        let is_valid = block.split_once('/').is_some_and(|(address, length)| {
-            address.parse::<Ipv4Addr>().is_ok() && length.parse::<u8>().is_ok_and(|length| length <= 32)
-        });
+        let is_valid = canonicalize_block(block).is_some();
         ensure(is_valid, format!("`aws.clients` contains `{block}`; write an IPv4 CIDR block, such as 203.0.113.7/32"))?;
     }
     Ok(())
@@ -182,7 +188,7 @@ pub(super) async fn ensure_network(client: &AwsClient, plan: &ClusterPlan) -> Re
 /// Returns the requests that open the cluster's ports to its own machines, and those for clients to exactly `aws.clients`.
 fn list_rule_changes(plan: &ClusterPlan, group: &SecurityGroup, obsolete: &[ResourceAddition]) -> Vec<AwsRequest> {
     let port = plan.file.coordinators.port;
-    let clients = &plan.file.aws.clients;
+    let clients: Vec<String> = plan.file.aws.clients.iter().filter_map(|block| canonicalize_block(block)).collect();
     let rule = |action: &'static str, port: u16| {
         AwsRequest::ec2(action)
             .with("GroupId", &group.group_id)
@@ -203,7 +209,7 @@ fn list_rule_changes(plan: &ClusterPlan, group: &SecurityGroup, obsolete: &[Reso
     }
     // One duplicate would fail a whole request, so each rule has its own.
     for port in client_ports {
-        for block in clients {
+        for block in &clients {
             requests.push(rule("AuthorizeSecurityGroupIngress", port).with("IpPermissions.1.IpRanges.1.CidrIp", block));
         }
     }

@@ -77,29 +77,41 @@ pub(super) fn list_data_statements(plan: &ClusterPlan, account: &str) -> Result<
         statements.push(json!({"Action": ["kms:Decrypt", "kms:GenerateDataKey"], "Resource": aws.kms_keys}));
     }
     if let Some(name) = &aws.connections_parameter {
-        let parameter = format!("arn:aws:ssm:{}:{account}:parameter/{}", aws.region, name.trim_start_matches('/'));
+        let parameter = parameter_arn(plan, account, name);
         statements.push(json!({"Action": "ssm:GetParameter", "Resource": parameter}));
     }
     Ok(statements)
 }
 
+fn parameter_arn(plan: &ClusterPlan, account: &str, name: &str) -> String {
+    format!("arn:aws:ssm:{}:{account}:parameter/{}", plan.file.aws.region, name.trim_start_matches('/'))
+}
+
 fn authority_arn(plan: &ClusterPlan, account: &str) -> String {
-    format!("arn:aws:ssm:{}:{account}:parameter{}", plan.file.aws.region, authority_parameter(plan))
+    parameter_arn(plan, account, &authority_parameter(plan))
 }
 
 /// Returns the statements that keep jobs from taking over the cluster.
-pub(super) fn list_worker_denials(plan: &ClusterPlan, account: &str) -> [Value; 2] {
+pub(super) fn list_worker_denials(plan: &ClusterPlan, account: &str) -> [Value; 3] {
+    let ancestors = ["/".to_owned(), plan.id.clone(), format!("{}/", plan.id)].map(|path| parameter_arn(plan, account, &path));
     let backups = format!("{}/backups", plan.store.trim_end_matches('/'));
     [
         // A common addition to the role, `AmazonSSMManagedInstanceCore`, allows reading every parameter.
         json!({"Effect": "Deny", "Action": "ssm:GetParameter*", "Resource": authority_arn(plan, account)}),
+        // This action is authorized only against the requested path, and also returns the denied parameters below it.
+        json!({"Effect": "Deny", "Action": "ssm:GetParametersByPath", "Resource": ancestors}),
         // A backup decides who is an administrator after a restore.
         json!({"Effect": "Deny", "Action": "s3:*", "Resource": list_object_arns(&[backups])}),
     ]
 }
 
 /// Returns the rights to launch, stop and terminate instances with this cluster's tag, and to read the certificate authority.
-pub(super) fn list_coordinator_statements(plan: &ClusterPlan, account: &str, worker_role: &str) -> Vec<Value> {
+pub(super) fn list_coordinator_statements(
+    plan: &ClusterPlan,
+    account: &str,
+    worker_role: &str,
+    disk_keys: &[String],
+) -> Vec<Value> {
     let region = &plan.file.aws.region;
     let instances = format!("arn:aws:ec2:{region}:{account}:instance/*");
     let allow_if = |action: &str, resource: &str, key: &str, value: &str| json!({"Action": action, "Resource": resource, "Condition": {"StringEquals": {key: value}}});
@@ -117,7 +129,7 @@ pub(super) fn list_coordinator_statements(plan: &ClusterPlan, account: &str, wor
         allow_if("iam:CreateServiceLinkedRole", "*", "iam:AWSServiceName", "spot.amazonaws.com"),
         json!({"Action": "ssm:GetParameter", "Resource": authority_arn(plan, account)}),
     ];
-    if let Some(key) = &plan.file.aws.disk_kms_key {
+    for key in disk_keys {
         // EC2 encrypts a worker's disk with the rights of its caller.
         let actions =
             ["kms:CreateGrant", "kms:Decrypt", "kms:DescribeKey", "kms:GenerateDataKeyWithoutPlaintext", "kms:ReEncrypt*"];

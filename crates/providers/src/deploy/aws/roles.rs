@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::additions::ResourceAddition;
+use super::disk_keys::list_disk_keys;
 use super::policies::{format_policy, list_coordinator_statements, list_data_statements, list_worker_denials};
 use crate::aws::api::{AwsClient, AwsRequest, ItemSet};
 use crate::deploy::deployer::ProgressCallback;
@@ -36,7 +37,7 @@ struct IamResponse {
     result: IamResult,
 }
 
-/// The result of one of those requests, each of which sets one field.
+/// The result of one of those requests, each of which sets one list or profile.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct IamResult {
@@ -44,6 +45,8 @@ struct IamResult {
     attached_policies: ItemSet<IamResource>,
     instance_profiles: ItemSet<InstanceProfile>,
     policy_names: ItemSet<String>,
+    is_truncated: bool,
+    marker: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -127,6 +130,7 @@ pub(super) async fn apply_roles(
     client: &AwsClient,
     plan: &ClusterPlan,
     obsolete: &[ResourceAddition],
+    progress: ProgressCallback,
 ) -> Result<(), ProviderError> {
     let account = find_account(client).await?;
     let mut statements = list_data_statements(plan, &account)?;
@@ -140,7 +144,8 @@ pub(super) async fn apply_roles(
         format!("arn:aws:iam::{account}:role/{name}")
     };
     if MachineRole::Coordinator.existing_profile(plan).is_none() {
-        statements.extend(list_coordinator_statements(plan, &account, &worker_role));
+        let disk_keys = list_disk_keys(client, plan, progress).await?;
+        statements.extend(list_coordinator_statements(plan, &account, &worker_role, &disk_keys));
         apply_role(client, plan, &MachineRole::Coordinator.own_name(plan), statements, obsolete).await?;
     }
     Ok(())
@@ -218,12 +223,25 @@ pub(super) async fn delete_roles(
     Ok(())
 }
 
+/// Reads all pages of a list. IAM may truncate even a short one.
+async fn list_pages(client: &AwsClient, request: &AwsRequest) -> Result<Vec<IamResult>, ProviderError> {
+    let mut pages = vec![client.fetch::<IamResponse>(request).await?.result];
+    while let Some(page) = pages.last().filter(|page| page.is_truncated) {
+        let next = request.clone().with("Marker", &page.marker);
+        pages.push(client.fetch::<IamResponse>(&next).await?.result);
+    }
+    Ok(pages)
+}
+
 /// IAM deletes only a role without policies and profiles, whoever has added them.
 async fn delete_role(client: &AwsClient, name: &str) -> Result<(), ProviderError> {
     let role = |action: &'static str| iam(action).with("RoleName", name);
-    let mut requests = Vec::new();
+    let mut pages = Vec::new();
     for action in ["ListInstanceProfilesForRole", "ListAttachedRolePolicies", "ListRolePolicies"] {
-        let found = client.fetch::<IamResponse>(&role(action)).await?.result;
+        pages.extend(list_pages(client, &role(action)).await?);
+    }
+    let mut requests = Vec::new();
+    for found in pages {
         for profile in found.instance_profiles.item {
             requests.push(role("RemoveRoleFromInstanceProfile").with("InstanceProfileName", profile.instance_profile_name));
         }

@@ -4,6 +4,7 @@ use serde::Deserialize;
 
 use super::machines::coordinator_type;
 use crate::aws::api::{AwsClient, AwsRequest, ItemSet};
+use crate::deploy::deployer::ProgressCallback;
 use crate::deploy::plan::ClusterPlan;
 use crate::error::{ProviderError, ensure};
 use crate::file::AwsSettings;
@@ -28,6 +29,7 @@ struct TypeOffering {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct RouteTable {
+    route_table_id: String,
     association_set: ItemSet<RouteTableAssociation>,
     route_set: ItemSet<VpcRoute>,
 }
@@ -50,10 +52,32 @@ struct VpcRoute {
     state: String,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 struct VpcEndpoint {
+    vpc_endpoint_id: String,
+    vpc_endpoint_type: String,
     service_name: String,
+    state: String,
+    route_table_id_set: ItemSet<String>,
+}
+
+impl VpcEndpoint {
+    fn is_for(&self, service: &str) -> bool {
+        self.service_name.rsplit('.').next() == Some(service)
+    }
+
+    /// An interface endpoint serves its whole VPC, but a gateway endpoint only the route tables that lead to it.
+    fn serves(&self, table: &RouteTable, endpoints: &[Self]) -> bool {
+        let is_gone = ["deleting", "deleted", "rejected", "failed", "expired"].contains(&self.state.to_lowercase().as_str());
+        let leads_to_service = |route: &VpcRoute| {
+            let is_other = |other: &Self| other.vpc_endpoint_id == route.gateway_id && other.service_name != self.service_name;
+            route.gateway_id.starts_with("vpce-") && route.state != "blackhole" && !endpoints.iter().any(is_other)
+        };
+        let is_routed =
+            self.route_table_id_set.item.contains(&table.route_table_id) || table.route_set.item.iter().any(leads_to_service);
+        !is_gone && (self.vpc_endpoint_type != "Gateway" || is_routed)
+    }
 }
 
 async fn list_zones(client: &AwsClient, instance_type: &str) -> Result<Vec<String>, ProviderError> {
@@ -81,7 +105,12 @@ pub(super) async fn find_subnets(client: &AwsClient, plan: &ClusterPlan) -> Resu
     Ok(subnets)
 }
 
-pub(super) async fn check_subnets(client: &AwsClient, plan: &ClusterPlan, subnets: &[VpcSubnet]) -> Result<(), ProviderError> {
+pub(super) async fn check_subnets(
+    client: &AwsClient,
+    plan: &ClusterPlan,
+    subnets: &[VpcSubnet],
+    progress: ProgressCallback,
+) -> Result<(), ProviderError> {
     for name in &plan.file.workers.types {
         let zones = list_zones(client, name).await?;
         ensure(
@@ -110,8 +139,12 @@ pub(super) async fn check_subnets(client: &AwsClient, plan: &ClusterPlan, subnet
             tables.iter().find(|table| table.association_set.item.iter().any(|link| link.subnet_id == subnet.subnet_id));
         // An emulator's default VPC has no gateway.
         let is_emulated = plan.file.aws.endpoint.is_some() && subnet.default_for_az;
-        if let Some(table) = own_table.or(main_table).filter(|_| !is_emulated) {
-            check_routes(&plan.file.aws, subnet, table, &endpoints, has_coordinator)?;
+        let Some(table) = own_table.or(main_table).filter(|_| !is_emulated) else { continue };
+        let check = |endpoints: Vec<&VpcEndpoint>| check_routes(&plan.file.aws, subnet, table, &endpoints, has_coordinator);
+        match check(endpoints.iter().filter(|endpoint| endpoint.serves(table, &endpoints)).collect()) {
+            // Workers use a later subnet only if the first lacks capacity, and Sheaf 0.5 accepted any endpoint of the VPC.
+            Err(error) if index > 0 && check(endpoints.iter().collect()).is_ok() => progress(&format!("warning: {error}")),
+            result => result?,
         }
     }
     Ok(())
@@ -122,7 +155,7 @@ fn check_routes(
     settings: &AwsSettings,
     subnet: &VpcSubnet,
     table: &RouteTable,
-    endpoints: &[VpcEndpoint],
+    endpoints: &[&VpcEndpoint],
     has_coordinator: bool,
 ) -> Result<(), ProviderError> {
     let mut is_public = false;
@@ -139,13 +172,15 @@ fn check_routes(
             _ => has_nat = true,
         }
     }
-    let has_endpoint = |service: &str| endpoints.iter().any(|endpoint| endpoint.service_name.rsplit('.').next() == Some(service));
+    let has_endpoint = |service: &str| endpoints.iter().any(|endpoint| endpoint.is_for(service));
 
     let id = &subnet.subnet_id;
     if !has_nat && !has_endpoint("s3") {
         ensure(
             is_public,
-            format!("{id} has no route to S3; add a NAT gateway or a VPC endpoint, or choose other `aws.subnets`"),
+            format!(
+                "{id} has no route to S3; add a NAT gateway or a VPC endpoint to its route table, or choose other `aws.subnets`"
+            ),
         )?;
         ensure(
             subnet.map_public_ip_on_launch || settings.public_workers,

@@ -116,12 +116,20 @@ fn build_ui_service(plan: &ClusterPlan) -> Option<Value> {
     let labels = build_labels(plan);
     let port = url::Url::parse(&ui.url).ok().and_then(|url| url.port()).unwrap_or(443);
     let ports = json!([{"name": "https", "appProtocol": "https", "port": port, "targetPort": ui.port}]);
-    // A browser's session exists on only one coordinator.
-    let mut service = json!({"spec": {"selector": labels, "sessionAffinity": "ClientIP", "ports": ports}});
+    // A browser's session exists on only one coordinator. AWS's load balancers reject an affinity, so one that is not
+    // needed is not requested.
+    let affinity = if plan.file.coordinators.count > 1 { "ClientIP" } else { "None" };
+    let mut service = json!({"spec": {"selector": labels, "sessionAffinity": affinity, "ports": ports}});
     merge(&mut service, Value::Object(plan.file.kubernetes.ui_service.clone()));
     let metadata = json!({"name": format!("{}-ui", plan.id), "labels": labels});
     merge(&mut service, json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata}));
     Some(service)
+}
+
+/// Returns whether the UI's Service is a load balancer with a session affinity that the cluster file has not chosen.
+pub(super) fn has_implicit_affinity(plan: &ClusterPlan) -> bool {
+    let Some(spec) = plan.file.kubernetes.ui_service.get("spec") else { return false };
+    plan.file.coordinators.count > 1 && spec["type"] == "LoadBalancer" && spec["sessionAffinity"].is_null()
 }
 
 fn build_pod_template(plan: &ClusterPlan) -> Result<Value, ProviderError> {
@@ -175,7 +183,9 @@ fn build_container(plan: &ClusterPlan) -> Result<Value, ProviderError> {
         json!({"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}),
         json!({"name": "DOMAIN", "value": domain}),
     ];
-    variables.extend(group.environment.iter().map(|(name, value)| json!({"name": name, "value": value.replace('$', "$$")})));
+    variables.extend(
+        plan.coordinator_environment().iter().map(|(name, value)| json!({"name": name, "value": value.replace('$', "$$")})),
+    );
     // The kubelet cannot reach the admin port on loopback, so the probes run inside the container.
     let is_ready = json!({"command": ["sheaf", "health", "--admin=127.0.0.1:9433"]});
     let is_live = json!({"command": ["sheaf", "health", "--admin=127.0.0.1:9433", "--live"]});
