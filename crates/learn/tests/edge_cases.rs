@@ -233,6 +233,10 @@ fn variants(name: &str, schema: &EncodedSchema) -> Vec<Value> {
         }
         "counts" | "covariance" | "moments" | "target_summary" => vec![json!({})],
         "penalties" => ["linear_regression", "logistic_regression"].map(|name| json!({"algorithm": name, "each": [{}, {"l1": 0.1}, {"l2": 1}]})).to_vec(),
+        "row_sketch" => {
+            let identity = json!({"columns": [], "is_grouped": true, "has_key": false});
+            vec![json!({"identity": identity, "rows": 0, "includes_validation": true})]
+        }
         "sample" => vec![json!({"segment": "train", "seed": 7, "most": 3})],
         "scores" => vec![json!({"model": linear("binary")["model"], "features": schema.features.len(), "terms": []})],
         "assess" => {
