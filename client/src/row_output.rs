@@ -7,13 +7,11 @@ mod parallel_parquet;
 mod sink;
 mod writer;
 
-use std::sync::Arc;
-
-use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::datatypes::{DataType, FieldRef, Schema};
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+use sheaf_output::text_rows::convert_to_utc;
 
 pub use formulas::escape_formulas;
 pub use sink::{BrokenPipeFlag, OutputSink, write_error};
@@ -68,53 +66,15 @@ impl FormattedTable {
     }
 }
 
-/// Converts every timestamp column that has a time zone to UTC.
-fn convert_to_utc(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    cast_columns(rows, |field| match field.data_type() {
-        DataType::Timestamp(unit, Some(zone)) if zone.as_ref() != "UTC" => Some(DataType::Timestamp(*unit, Some("UTC".into()))),
-        _ => None,
-    })
-}
-
-/// Casts each column for which `target_type` returns a type. A cast to a string uses Arrow's display format.
-fn cast_columns(rows: &RecordBatch, target_type: impl Fn(&Field) -> Option<DataType>) -> Result<RecordBatch, ArrowError> {
-    let schema = rows.schema();
-    if schema.fields().iter().all(|field| target_type(field).is_none()) {
-        return Ok(rows.clone());
-    }
-    let (mut fields, mut columns) = (Vec::new(), Vec::new());
-    for (field, column) in schema.fields().iter().zip(rows.columns()) {
-        let (field, column) = match target_type(field) {
-            None => (Arc::clone(field), Arc::clone(column)),
-            Some(data_type) => {
-                let column = if data_type == DataType::Utf8 { format_as_strings(column)? } else { cast(column, &data_type)? };
-                (Arc::new(field.as_ref().clone().with_data_type(data_type)), column)
-            }
-        };
-        fields.push(field);
-        columns.push(column);
-    }
-    let schema: SchemaRef = Arc::new(Schema::new(fields));
-    RecordBatch::try_new(schema, columns)
-}
-
-fn format_as_strings(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
-    let options = FormatOptions::default();
-    let formatter = ArrayFormatter::try_new(column, &options)?;
-    let value = |row| match column.is_null(row) {
-        true => Ok(None),
-        false => formatter.value(row).try_to_string().map(Some),
-    };
-    Ok(Arc::new((0..column.len()).map(value).collect::<Result<StringArray, ArrowError>>()?))
-}
-
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 pub mod samples {
     //! Sample rows with many data types, for tests of exact output.
 
+    use std::sync::Arc;
+
     use arrow::array::{
-        BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, ListArray, TimestampMicrosecondArray,
+        BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, ListArray, StringArray, TimestampMicrosecondArray,
         TimestampNanosecondArray,
     };
     use arrow::datatypes::Int64Type;

@@ -1,32 +1,23 @@
 //! Machine-readable row formats, written with the Arrow and Parquet crates.
 //!
-//! * JSON: one object per line with explicit nulls. NaN and infinities become null, and timestamps become ISO 8601
-//!   strings in UTC.
-//! * CSV: a header, quotes where needed, null as an empty field, and lists as strings.
-//! * Parquet and Arrow IPC: the rows unchanged.
+//! Parquet and Arrow IPC hold the rows unchanged. [`sheaf_output::text_rows`] describes JSON and CSV.
 
 use std::io::Write;
 
 use arrow::array::RecordBatch;
-use arrow::csv;
-use arrow::datatypes::{DataType, SchemaRef};
-use arrow::error::ArrowError;
+use arrow::datatypes::SchemaRef;
 use arrow::ipc::writer::StreamWriter;
-use arrow::json::WriterBuilder;
-use arrow::json::writer::{LineDelimited, Writer as JsonWriter};
-use sheaf_dataset::inspect::with_string_keys;
+use sheaf_output::text_rows::{TextFormat, TextRowWriter};
 
 use super::parallel_parquet::ParallelParquetWriter;
-use super::{cast_columns, convert_to_utc, write_error};
+use super::write_error;
 use crate::cli::RowFormat;
 use crate::error::CommandError;
 
 /// Writes record batches in a machine-readable format.
 pub enum RowWriter<W: Write + Send> {
-    /// JSON lines.
-    Json(Box<JsonWriter<W, LineDelimited>>),
-    /// CSV with a header.
-    Csv(Box<csv::Writer<W>>),
+    /// JSON lines, or CSV with a header.
+    Text(TextRowWriter<W>),
     /// A Parquet file.
     Parquet(Box<ParallelParquetWriter<W>>),
     /// An Arrow IPC stream.
@@ -38,15 +29,8 @@ impl<W: Write + Send> RowWriter<W> {
     pub fn new(format: RowFormat, schema: &SchemaRef, sink: W) -> Result<Self, CommandError> {
         match format {
             RowFormat::Table => Err(CommandError::usage("the table format can only be printed")),
-            RowFormat::Json => Ok(Self::Json(Box::new(WriterBuilder::new().with_explicit_nulls(true).build(sink)))),
-            RowFormat::Csv => {
-                let mut writer = csv::WriterBuilder::new().with_header(true).build(sink);
-                // Write the header now, so that it is present even if there are no rows.
-                writer
-                    .write(&flatten_for_csv(&RecordBatch::new_empty(SchemaRef::clone(schema))).map_err(write_error)?)
-                    .map_err(write_error)?;
-                Ok(Self::Csv(Box::new(writer)))
-            }
+            RowFormat::Json => TextRowWriter::new(TextFormat::Json, schema, sink).map(Self::Text).map_err(write_error),
+            RowFormat::Csv => TextRowWriter::new(TextFormat::Csv, schema, sink).map(Self::Text).map_err(write_error),
             RowFormat::Parquet => {
                 let writer = ParallelParquetWriter::new(sink, SchemaRef::clone(schema));
                 Ok(Self::Parquet(Box::new(writer.map_err(write_error)?)))
@@ -58,8 +42,7 @@ impl<W: Write + Send> RowWriter<W> {
     /// Writes a record batch.
     pub fn write(&mut self, rows: &RecordBatch) -> Result<(), CommandError> {
         match self {
-            Self::Json(writer) => convert_for_json(rows).and_then(|rows| writer.write(&rows)).map_err(write_error),
-            Self::Csv(writer) => flatten_for_csv(rows).and_then(|rows| writer.write(&rows)).map_err(write_error),
+            Self::Text(writer) => writer.write(rows).map_err(write_error),
             Self::Parquet(writer) => writer.write(rows).map_err(write_error),
             Self::Arrow(writer) => writer.write(rows).map_err(write_error),
         }
@@ -68,25 +51,12 @@ impl<W: Write + Send> RowWriter<W> {
     /// Completes the output and returns the sink.
     pub fn finish(self) -> Result<W, CommandError> {
         match self {
-            Self::Json(mut writer) => writer.finish().map(|()| writer.into_inner()).map_err(write_error),
-            Self::Csv(writer) => Ok(writer.into_inner()),
+            Self::Text(writer) => writer.finish().map_err(write_error),
             Self::Parquet(writer) => writer.finish().map_err(write_error),
             // `into_inner` writes the end-of-stream marker.
             Self::Arrow(writer) => writer.into_inner().map_err(write_error),
         }
     }
-}
-
-/// Prepares rows for JSON: converts timestamps to UTC, and the keys of maps to strings.
-fn convert_for_json(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    cast_columns(&convert_to_utc(rows)?, |field| Some(with_string_keys(field.data_type())).filter(|to| to != field.data_type()))
-}
-
-/// Prepares rows for CSV: converts timestamps to UTC, and nested, dictionary and interval columns to strings.
-fn flatten_for_csv(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    let is_flat =
-        |data_type: &DataType| !data_type.is_nested() && !matches!(data_type, DataType::Dictionary(..) | DataType::Interval(_));
-    cast_columns(&convert_to_utc(rows)?, |field| (!is_flat(field.data_type())).then_some(DataType::Utf8))
 }
 
 #[cfg(test)]

@@ -23,6 +23,10 @@ impl OutputTarget {
         let location = self.canonical_location(stores)?;
         if !is_remote(&location) {
             directory::remove_dead_job(stores, self).await?;
+            // Nothing is staged inside a text file.
+            if stores.resolve_local_path(&location)?.is_file() {
+                return Ok(());
+            }
         }
 
         // A link among the staged files must not lead the removal out of the output.

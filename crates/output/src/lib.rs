@@ -26,6 +26,8 @@ mod receipts;
 mod staged_names;
 mod staging;
 mod target;
+mod text_file;
+pub mod text_rows;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -47,6 +49,8 @@ pub use self::staged_names::staged_name;
 pub use self::staging::{StagedCommit, StagedFile, stage_upload};
 pub use self::target::OutputTarget;
 use self::target::{SOLE_ATTEMPT, denied_to_job_error};
+use self::text_file::{NamedFormat, TextFileCommitter};
+use self::text_rows::TextFormat;
 
 /// An output that is being written and has not been committed yet.
 #[derive(Debug)]
@@ -54,7 +58,7 @@ pub struct OutputCommitter {
     protocol: ProtocolCommitter,
     /// The lease of a job that cannot be resumed.
     lease: Option<StagingLease>,
-    /// Warnings for the user about files that other jobs have left at the location.
+    /// Warnings for the user about files that other jobs have left at the location, or about its name.
     pub warnings: Vec<String>,
 }
 
@@ -90,6 +94,8 @@ enum ProtocolCommitter {
     Objects(ObjectCommitter),
     /// A new version of a Delta table.
     Delta(DeltaCommitter),
+    /// A single text file that is replaced.
+    TextFile(TextFileCommitter),
 }
 
 /// The protocol by which files are committed.
@@ -97,12 +103,16 @@ enum CommitProtocol {
     Directory,
     Objects,
     Delta,
+    TextFile(TextFormat),
 }
 
 impl OutputTarget {
     /// Chooses the commit protocol. A directory rename is possible neither in an object store nor if any rows stay.
     async fn commit_protocol(&self, stores: &StoreRegistry) -> Result<CommitProtocol, ExecutionError> {
         stores.check_writable(&self.location).map_err(denied_to_job_error)?;
+        if let NamedFormat::TextFile(format) = text_file::infer_format(stores, self).await? {
+            return Ok(CommitProtocol::TextFile(format));
+        }
         Ok(match (self.replaces_all(), is_remote(&self.location)) {
             _ if self.format == Some(TableFormat::Delta) => CommitProtocol::Delta,
             _ if is_table(stores, &self.canonical_location(stores)?).await? => CommitProtocol::Delta,
@@ -128,6 +138,7 @@ impl OutputTarget {
                     .into())
             }
             CommitProtocol::Delta => delta::check(stores, self).await,
+            CommitProtocol::TextFile(_) => text_file::check(stores, self).await,
         }
     }
 
@@ -149,7 +160,9 @@ impl OutputTarget {
         check_partition_columns(&columns, &self.partition_by)?;
         let partition_columns = match self.commit_protocol(stores).await? {
             CommitProtocol::Delta => delta::check_columns(stores, self, columns, is_complete).await?.partition_schema()?,
-            CommitProtocol::Directory | CommitProtocol::Objects => select_partition_columns(&columns, &self.partition_by)?,
+            CommitProtocol::Directory | CommitProtocol::Objects | CommitProtocol::TextFile(_) => {
+                select_partition_columns(&columns, &self.partition_by)?
+            }
         };
         if let Some(filter) = &self.scope.replace_where {
             filter.select(RecordBatch::new_empty(partition_columns)).await?;
@@ -176,22 +189,31 @@ impl OutputTarget {
     pub async fn open_attempt(&self, stores: &StoreRegistry, attempt: u64) -> Result<OutputCommitter, ExecutionError> {
         let protocol = self.commit_protocol(stores).await?;
         let location = self.canonical_location(stores)?;
-        let warnings = Box::pin(cleanup::remove_dead_jobs(stores, &location, &self.token)).await;
+        let mut warnings = Vec::new();
+        if !matches!(protocol, CommitProtocol::TextFile(_)) {
+            warnings = Box::pin(cleanup::remove_dead_jobs(stores, &location, &self.token)).await;
+            if let NamedFormat::UnexpectedDirectory(warning) = text_file::infer_format(stores, self).await? {
+                warnings.push(warning);
+            }
+        }
 
         let is_new_directory = stores.resolve_local_path(&location).is_ok_and(|directory| !directory.exists());
         let protocol = match protocol {
             CommitProtocol::Directory => ProtocolCommitter::Directory(DirectoryCommitter::open(stores, self, attempt).await?),
             CommitProtocol::Objects => ProtocolCommitter::Objects(ObjectCommitter::open(stores, self, attempt).await?),
             CommitProtocol::Delta => ProtocolCommitter::Delta(DeltaCommitter::open(stores, self, attempt).await?),
+            CommitProtocol::TextFile(format) => {
+                ProtocolCommitter::TextFile(TextFileCommitter::open(stores, self, format, attempt).await?)
+            }
         };
-        if attempt != SOLE_ATTEMPT {
-            return Ok(OutputCommitter { protocol, lease: None, warnings });
-        }
 
         let file = match &protocol {
-            ProtocolCommitter::Directory(directory) => directory.lease_file(),
-            ProtocolCommitter::Objects(_) | ProtocolCommitter::Delta(_) => self.lease_file(stores)?,
+            _ if attempt != SOLE_ATTEMPT => None,
+            ProtocolCommitter::TextFile(_) => None,
+            ProtocolCommitter::Directory(directory) => Some(directory.lease_file()),
+            ProtocolCommitter::Objects(_) | ProtocolCommitter::Delta(_) => Some(self.lease_file(stores)?),
         };
+        let Some(file) = file else { return Ok(OutputCommitter { protocol, lease: None, warnings }) };
         let renewal = lease::acquire(stores, self, file).await?;
         let lease = StagingLease { stores: stores.clone(), target: self.clone(), renewal, is_new_directory };
         Ok(OutputCommitter { protocol, lease: Some(lease), warnings })
@@ -200,7 +222,7 @@ impl OutputTarget {
     /// Completes the commit of an earlier attempt, however far it got, and returns the location of the output.
     ///
     /// `attempt` is the caller's own number. Returns `None` if the output is not committed and the staged files are
-    /// gone, as in a store that was restored from a backup. The caller must then write them again.
+    /// gone, as in a store that was restored from a backup, or if it is a text file. The caller must then write them again.
     pub async fn resume_commit(
         &self,
         stores: &StoreRegistry,
@@ -211,6 +233,7 @@ impl OutputTarget {
             CommitProtocol::Directory => directory::resume_commit(stores, self, commit, attempt).await,
             CommitProtocol::Objects => objects::resume_commit(stores, self, commit, attempt).await,
             CommitProtocol::Delta => delta::resume_commit(stores, self, commit).await,
+            CommitProtocol::TextFile(_) => Ok(None),
         }
     }
 
@@ -220,6 +243,7 @@ impl OutputTarget {
             CommitProtocol::Directory => directory::find_committed(stores, self),
             CommitProtocol::Objects => objects::find_committed(stores, self).await,
             CommitProtocol::Delta => delta::find_committed(stores, self).await,
+            CommitProtocol::TextFile(_) => Ok(None),
         }
     }
 }
@@ -230,7 +254,7 @@ impl OutputCommitter {
     pub async fn plan_layout(&mut self, schema: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
         match &mut self.protocol {
             ProtocolCommitter::Delta(committer) => committer.plan_layout(schema).await.map(Some),
-            ProtocolCommitter::Directory(_) | ProtocolCommitter::Objects(_) => Ok(None),
+            ProtocolCommitter::Directory(_) | ProtocolCommitter::Objects(_) | ProtocolCommitter::TextFile(_) => Ok(None),
         }
     }
 
@@ -240,6 +264,7 @@ impl OutputCommitter {
             ProtocolCommitter::Directory(directory) => directory.staging_directory().to_string_lossy().into_owned(),
             ProtocolCommitter::Objects(objects) => objects.staging_directory(),
             ProtocolCommitter::Delta(committer) => committer.staging_directory(),
+            ProtocolCommitter::TextFile(committer) => committer.staging.clone(),
         }
     }
 
@@ -247,7 +272,7 @@ impl OutputCommitter {
     pub fn upload_prefix(&self) -> Option<String> {
         match &self.protocol {
             ProtocolCommitter::Objects(objects) => objects.upload_prefix(),
-            ProtocolCommitter::Directory(_) | ProtocolCommitter::Delta(_) => None,
+            ProtocolCommitter::Directory(_) | ProtocolCommitter::Delta(_) | ProtocolCommitter::TextFile(_) => None,
         }
     }
 
@@ -257,6 +282,7 @@ impl OutputCommitter {
             ProtocolCommitter::Directory(directory) => directory.commit(&files).await,
             ProtocolCommitter::Objects(objects) => objects.commit(&files).await,
             ProtocolCommitter::Delta(committer) => committer.commit(files).await,
+            ProtocolCommitter::TextFile(committer) => committer.commit(&files).await,
         };
         if let Some(lease) = self.lease {
             lease.release().await;
@@ -270,6 +296,7 @@ impl OutputCommitter {
             ProtocolCommitter::Directory(directory) => directory.discard().await,
             ProtocolCommitter::Objects(objects) => objects.discard().await,
             ProtocolCommitter::Delta(committer) => committer.discard().await,
+            ProtocolCommitter::TextFile(_) => {}
         }
         if let Some(lease) = self.lease {
             lease.release().await;

@@ -22,6 +22,10 @@ pub struct OutputTarget {
     pub mode: WriteMode,
     /// The format of an output that does not exist yet. The default is a directory of Parquet files.
     pub format: Option<TableFormat>,
+    /// Whether an extension such as `.csv` makes the output a single text file, unless `format` is set.
+    pub infers_format: bool,
+    /// A directory of the job that is removed at its end. The rows of a text file are staged there.
+    pub temporary_directory: String,
     /// The columns by which the files are partitioned.
     pub partition_by: Vec<String>,
     /// The options that the job sets.
