@@ -129,7 +129,8 @@ def call(
     `make_input` returns the pieces of standard input. Progress events on standard error go to `progress`. If the
     command fails, the other lines of standard error become the message of the exception. If it succeeds, they are
     printed to `sys.stderr` unless `quiet` is set. `warn` receives the message and the topic of each warning of a
-    command that succeeds. `source_map` has the terms in which the executable describes a generated job.
+    command that succeeds, which is then not printed. `source_map` has the terms in which the executable describes a
+    generated job.
 
     `use_server` runs the command in a process that stays alive. This suits a command that needs no cleanup after
     Ctrl-C, starts no workers, and writes no file for the user, because that process has the umask of its start.
@@ -155,8 +156,10 @@ def call(
         raise error
     result = read(output) if read else output
     if not quiet:
-        for line in filter(None, messages):
-            print(line, file=sys.stderr)
+        passed_on = {f"warning: {warning['message']}" for warning in diagnostics["warning"] if warn}
+        for line in messages:
+            if line and line not in passed_on:
+                print(line, file=sys.stderr)
     if warn:
         for warning in diagnostics["warning"]:
             warn(warning["message"], warning["topic"])

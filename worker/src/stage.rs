@@ -351,9 +351,9 @@ impl StageRunner {
                     (to.as_deref().map_or(0, buffer_bytes) + 2 * ROW_GROUP_BYTES).saturating_add(rows.batch_bytes());
                 let bytes = reader.estimate_working_bytes(shards.clone()).await?.saturating_add(output_bytes as u64);
                 let _grant = self.resources.cache.budget().reserve_working(bytes).await;
-                let (fragments, summary) =
+                let (output, summary) =
                     write_chunk(reader, rows, shards, &self.resources.execution.stores, to.as_deref()).await?;
-                Ok((serde_json::to_string(&fragments).map_err(ExecutionError::internal)?, summary))
+                Ok((serde_json::to_string(&output).map_err(ExecutionError::internal)?, summary))
             }
             StageKind::AssembleFiles { assembler, destination } => {
                 // The task holds the pieces that it reads ahead, and two copies of a row group.

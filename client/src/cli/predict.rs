@@ -21,6 +21,9 @@ pub struct PredictArgs {
     /// from standard input
     #[arg(long, value_name = "PATH")]
     pub input: Option<String>,
+    /// String to read as null in CSV files, in addition to the empty field and those of training; can be repeated
+    #[arg(long, value_name = "TEXT")]
+    pub null: Vec<String>,
     /// Overrides a parameter of the model's job
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
@@ -53,8 +56,9 @@ pub struct PredictArgs {
     /// Number of results per row for --recommend and --similar [default: 10]
     #[arg(long, value_name = "N")]
     pub top: Option<String>,
-    /// Output directory, local or in an object store. `-` writes an Arrow IPC stream to standard output, in input order
-    #[arg(long, value_name = "DIR")]
+    /// Output directory, local or in an object store, or a single file if the name ends in .csv, .json, .jsonl or
+    /// .ndjson. `-` writes an Arrow IPC stream to standard output, in input order
+    #[arg(long, value_name = "PATH")]
     pub to: String,
     /// Write mode: `append` keeps existing rows; `overwrite` also replaces rows that other writers added to a Delta
     /// table; `overwrite_partitions` replaces only the partitions that get new rows

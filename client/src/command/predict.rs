@@ -15,7 +15,8 @@ use sheaf_dataflow::error_limits::list_error_limit_jobs;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::score::{pipeline_features, set_scoring_input, training_parse_options};
-use sheaf_dataflow::write_scope::{WritingJob, record_read_files};
+use sheaf_dataflow::skew::SkewCounts;
+use sheaf_dataflow::write_scope::{WritingJob, record_read_files, report_overwritten_input};
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_formats::database::scope::ExtractScope;
 use sheaf_job::{Job, PredictionDetails};
@@ -32,7 +33,7 @@ use sheaf_score::drift_monitor::{self, DriftMonitor};
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_statistics::drift::DriftCounts;
 use sheaf_storage::stores::is_remote;
-use sheaf_table_spec::LabelUse;
+use sheaf_table_spec::{LabelUse, TableFormat};
 
 use super::python::{LocalPython, check_imported_code, create_scope};
 use super::remote::{RemoteCluster, UploadSources};
@@ -72,10 +73,15 @@ pub async fn predict(
     };
     set_scoring_input(&mut job, &record.tables, &pipeline_features(&model.artifact.pipeline), LabelUse::Optional);
     job.scoring.iter_mut().for_each(|input| input.passthrough_columns.clone_from(&args.keep));
+    job.tables.iter_mut().for_each(|table| table.csv.null.extend_from_slice(&args.null));
     details.query.iter().for_each(|query| query.adapt_scoring_job(&mut job));
     let is_monitored_by_default = record.job.monitor.is_some() && !is_piped && details.query.is_none();
     roots.extend(args.allow_root.iter().cloned());
-    let destination = setup::absolute_location(&args.to)?;
+    let mut destination = setup::absolute_location(&args.to)?;
+    // `scores.csv/` is a directory, but an absolute path has lost its final slash.
+    if args.to.ends_with('/') && TableFormat::from_file_name(&destination).is_some() {
+        destination.push('/');
+    }
     let mut request = PredictRequest {
         job,
         model: record.sha256.clone(),
@@ -157,13 +163,19 @@ async fn predict_on_cluster(
     cluster: &RemoteCluster,
     progress: &ProgressReporter,
 ) -> Result<RunOutcome, CommandError> {
+    // The cluster sees only the uploaded copies of local files.
+    if request.job.tables.iter().any(|table| table.path == request.destination && Path::new(&table.path).is_file()) {
+        return Err(report_overwritten_input(&request.destination).into());
+    }
     let uploads = UploadSources::new(&args.allow_root, args.table.iter().map(|(_, path)| path).chain(&args.input))?;
     cluster.upload_job_tables(&mut request.job, &uploads.with_quiet(args.local.quiet)).await?;
     if is_remote(&request.destination) || cluster.resolve_path(&request.destination).await?.is_cluster_path {
         return cluster.run_job(&JobRequest::Predict(request), progress).await;
     }
-    let local_stores = setup::open_stores(setup::store_options_for_roots(output_root(&request.destination)?.as_slice())?)?;
-    cluster.predict_to_local_directory(request, &local_stores, progress).await
+    let scratch = setup::create_scratch_dir("sheaf-predict-")?;
+    let roots: Vec<PathBuf> = output_root(&request.destination)?.into_iter().chain([scratch.path().to_owned()]).collect();
+    let local_stores = setup::open_stores(setup::store_options_for_roots(&roots)?)?;
+    cluster.predict_to_local_output(request, &local_stores, scratch.path(), progress).await
 }
 
 /// Prints the result of a prediction job, and returns its exit code or its error.
@@ -295,6 +307,7 @@ async fn predict_in_process(
     // The token identifies this process's attempt to write the output.
     let token = format!("{}-{now_ns}", std::process::id());
     let mut target = WritingJob { job: &job, stores, now_ns }.add_scope(request.output_target(token), Some(&job_plan));
+    target.temporary_directory = scratch.to_string_lossy().into_owned();
     target.check(&execution.stores).await?;
     Box::pin(record_read_files(execution, &job, &job_plan, &mut target)).await?;
     let output_spec = sheaf_score::scored_output(artifact, request, monitor.as_ref(), &job_plan.schema);
@@ -316,11 +329,12 @@ async fn predict_in_process(
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
     let mut output = target.open(&execution.stores).await?;
     output.warnings.iter().for_each(|warning| progress.note(&format!("warning: {warning}")));
-    let warnings = [job_plan.warnings.as_slice(), &series_warnings, &output.warnings].concat();
+    let mut warnings = [job_plan.warnings.as_slice(), &series_warnings, &output.warnings].concat();
     let layout = output.plan_layout(compiled.schema()).await;
     let chunk_boundaries = plan_chunks(&dataset, &output_spec);
     // Merge the drift statistics along the same reduction tree as a cluster does, so that the results are identical.
     let mut drift_merger = ReductionTreeMerger::new(chunk_boundaries.len() as u32 - 1);
+    let mut skew = SkewCounts::default();
     // Score each chunk (a range of shards) into staged files, which become visible only when they are committed below.
     let write = async || -> Result<Vec<StagedFile>, ExecutionError> {
         let narrows_timestamps = copies_timestamps(&reader.schema(), &compiled.schema());
@@ -328,7 +342,7 @@ async fn predict_in_process(
         let target = FragmentTarget { directory: scratch.join("fragments").to_string_lossy().into_owned(), layout };
         let mut fragments = Vec::new();
         for (index, bounds) in chunk_boundaries.windows(2).enumerate() {
-            let (chunk_fragments, (row_count, drift_counts)) =
+            let (chunk, (row_count, drift_counts)) =
                 write_chunk(&reader, &compiled, bounds[0]..bounds[1], &execution.stores, Some(&target)).await?;
             drift_merger.insert(
                 ReductionBlock { level: 0, index: index as u32 },
@@ -339,7 +353,8 @@ async fn predict_in_process(
                 },
             )?;
             phase.advance(row_count);
-            fragments.extend(chunk_fragments);
+            fragments.extend(chunk.fragments);
+            skew.merge(chunk.skew);
         }
 
         let assembler =
@@ -359,6 +374,10 @@ async fn predict_in_process(
         }
     };
     phase.finish();
+    for warning in skew.list_warnings() {
+        progress.note(&format!("warning: {warning}"));
+        warnings.push(warning);
+    }
     let rows: u64 = files.iter().map(|file| file.rows).sum();
     let path = output.commit(files).await?;
     let mut result = JobResult {

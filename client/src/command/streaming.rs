@@ -14,6 +14,7 @@ use arrow::ipc::reader::StreamReader;
 use sheaf_dataflow::error_limits::find_error_limit;
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::score::{StreamingScorer, WholeTable};
+use sheaf_dataflow::skew::SkewCounts;
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_requests::job_request::{PredictRequest, pin_now};
 use sheaf_score::model::may_use_current_time;
@@ -23,7 +24,7 @@ use sheaf_table_spec::CsvOptions;
 
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::scorer_cache::{PlanKey, ScoringModel};
-use super::setup;
+use super::{print_warning, setup};
 use crate::cli::{PredictArgs, RowFormat};
 use crate::error::CommandError;
 
@@ -120,8 +121,9 @@ pub fn score_stdin(
             let plan = StreamingScorer::for_prepared_rows(&scorer, table.schema(), csv_options, &session)
                 .map_err(scoring_failure)?
                 .with_drift_counts(drift_counts.clone());
-            let predictions = table.score(&plan).map_err(scoring_failure)?;
+            let (predictions, skew) = table.score(&plan).map_err(scoring_failure)?;
             writer.add(&predictions)?;
+            report_skew(&skew);
             predictions.num_rows() as u64
         } else {
             let plan = Arc::new(plan.map_err(scoring_failure)?.with_drift_counts(drift_counts.clone()));
@@ -144,18 +146,25 @@ fn score_stream<R: Read>(
 ) -> Result<u64, CommandError> {
     writer.start(&streaming_scorer.schema())?;
     let mut rows = 0;
+    let mut skew = SkewCounts::default();
     while !writer.is_reader_closed() {
         let chunks = read_chunks(batches, threads)?;
         if chunks.is_empty() {
             break;
         }
         for predictions in score_in_parallel(streaming_scorer, &chunks, threads) {
-            let predictions = predictions.map_err(scoring_failure)?;
+            let (predictions, chunk_skew) = predictions.map_err(scoring_failure)?;
+            skew.merge(chunk_skew);
             rows += predictions.num_rows() as u64;
             writer.add(&predictions)?;
         }
     }
+    report_skew(&skew);
     Ok(rows)
+}
+
+fn report_skew(skew: &SkewCounts) {
+    skew.list_warnings().iter().for_each(|warning| print_warning(warning));
 }
 
 /// Reads batches and slices them until there is at least one chunk per thread, or the stream ends.
@@ -174,8 +183,8 @@ fn score_in_parallel(
     streaming_scorer: &StreamingScorer,
     chunks: &[RecordBatch],
     threads: usize,
-) -> Vec<Result<RecordBatch, FitError>> {
-    let score_chunk = |chunk: &RecordBatch| streaming_scorer.score(chunk);
+) -> Vec<Result<(RecordBatch, SkewCounts), FitError>> {
+    let score_chunk = |chunk: &RecordBatch| streaming_scorer.score_with_skew(chunk);
     if chunks.len() <= 1 {
         return chunks.iter().map(score_chunk).collect();
     }

@@ -4,6 +4,7 @@ use serde_json::json;
 use sheaf_dataflow::artifact::{ModelArtifact, PythonProvenance};
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::{FeaturePipeline, profile_warnings};
+use sheaf_dataflow::skew::SkewReference;
 use sheaf_errors::ExecutionError;
 use sheaf_job::{Job, TrainSpec};
 use sheaf_model_spec::task::PredictionTask;
@@ -75,6 +76,7 @@ pub(super) async fn run(
         // An anomaly detector is evaluated only if the job has a target column.
         Box::pin(evaluate(driver, job, data, &EncodingSpec::features(job, &artifact.pipeline), &artifact, &mut report)).await?;
     }
+    artifact.skew_reference = SkewReference::new(job, &artifact.pipeline, &report.profile.columns);
     report.sha256 = artifact.sha256()?;
     let violation = assess_model(driver, &selection.job, train, &artifact, &mut report);
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_cluster::stage::StagePlan;
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::reader::ShardReader;
+use sheaf_dataflow::skew::SkewCounts;
 use sheaf_dataflow::stage_spec::{StageSpecification, decode_outputs};
 use sheaf_dataflow::write_scope::WritingJob;
 use sheaf_dataset::Dataset;
@@ -21,6 +22,7 @@ use sheaf_output as output;
 use sheaf_output::files::{
     EncodedOutput, FileAssembler, FileLayout, FragmentIndex, FragmentTarget, FragmentWriter, copies_timestamps,
 };
+use sheaf_score::chunk::ChunkOutput;
 use sheaf_statistics::drift::DriftCounts;
 use sheaf_table_spec::{TextOutput, WriteMode};
 
@@ -70,7 +72,12 @@ pub struct OutputDestination<'a> {
 impl<'a> OutputDestination<'a> {
     /// Returns the destination of the driver's run, for Parquet files with the rows that `plan` reads.
     pub fn new(driver: &JobDriver, job: &Job, plan: Option<&DatasetPlan>, target: output::OutputTarget, phase: &'a str) -> Self {
-        let target = output::OutputTarget { token: driver.job.0.clone(), first_job: driver.first_job.clone(), ..target };
+        let target = output::OutputTarget {
+            token: driver.job.0.clone(),
+            first_job: driver.first_job.clone(),
+            temporary_directory: driver.temporary_directory(),
+            ..target
+        };
         let target = describe_writer(driver, job).add_scope(target, plan);
         Self { target, text: None, keeps_float_bits: false, phase, detail: "" }
     }
@@ -288,7 +295,14 @@ async fn run_chunks(
     let plan = StagePlan { is_deterministic: fragments.is_none(), ..StagePlan::tasks(chunk_bounds.len() as u32 - 1) };
     let spec = StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds, fragments, blobs: None };
     let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
-    let fragments = phases::task_outputs::<Vec<FragmentIndex>>(&finished_stage)?.into_iter().flatten().collect();
+
+    let mut fragments = Vec::new();
+    let mut skew = SkewCounts::default();
+    for chunk in phases::task_outputs::<ChunkOutput>(&finished_stage)? {
+        fragments.extend(chunk.fragments);
+        skew.merge(chunk.skew);
+    }
+    skew.list_warnings().into_iter().for_each(|warning| driver.warn(warning));
     Ok((fragments, extract_monitoring_counts(&finished_stage)?))
 }
 

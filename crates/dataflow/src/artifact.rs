@@ -16,6 +16,7 @@ use sheaf_storage::documents::DocumentStore;
 
 use crate::features::FeatureOp;
 use crate::pipeline::FeaturePipeline;
+use crate::skew::SkewReference;
 
 /// Everything that is needed to score prepared rows.
 ///
@@ -38,6 +39,9 @@ pub struct ModelArtifact {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "expected")]
     pub mean_contributions: Vec<f64>,
+    /// The missing-value markers of the training data. They are used only for warnings, so they are not hashed.
+    #[serde(default, skip_serializing_if = "SkewReference::is_empty")]
+    pub skew_reference: SkewReference,
     /// The code and packages, if the model's job ran Python.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub python: Option<PythonProvenance>,
@@ -83,6 +87,7 @@ impl ModelArtifact {
             pipeline,
             model,
             mean_contributions: Vec::new(),
+            skew_reference: SkewReference::default(),
             python: None,
             legacy_hash: None,
         }

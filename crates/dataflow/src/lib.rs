@@ -33,6 +33,7 @@ mod reuse_fitted_features;
 mod roles;
 pub mod score;
 mod scorer_spec;
+pub mod skew;
 pub mod split;
 pub mod stage_spec;
 pub mod stratification;

@@ -11,6 +11,7 @@ use crate::features::FitError;
 use crate::matrix::{CompiledMatrix, FeatureMatrixSpec};
 use crate::prepared::PreparedShard;
 use crate::score::{CompiledScorer, ScorerSpec};
+use crate::skew::SkewCounts;
 
 /// Specifies the rows to write. It is serialized and sent to workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -109,14 +110,17 @@ impl CompiledRows {
         }
     }
 
-    /// Like [`Self::transform`], but also adds the rows to `drift_counts`.
+    /// Like [`Self::transform`], but also adds scored rows to `drift_counts` and `skew`.
     pub fn transform_and_count(
         &self,
         shard: &PreparedShard,
         drift_counts: &mut Option<DriftCounts>,
+        skew: &mut SkewCounts,
     ) -> Result<RecordBatch, FitError> {
         let output = self.transform(shard)?;
-        if let (CompiledRows::Scores(scorer), Some(drift_counts)) = (self, drift_counts) {
+        let CompiledRows::Scores(scorer) = self else { return Ok(output) };
+        scorer.count_skew(&shard.batch, skew)?;
+        if let Some(drift_counts) = drift_counts {
             scorer.update_drift_counts(&shard.batch, &output, drift_counts)?;
         }
         Ok(output)

@@ -24,6 +24,7 @@ use crate::encoding::{EncodingSpec, ModelPredictor};
 use crate::features::{FeatureType, FitError};
 use crate::score::recommendations::RecommenderColumns;
 pub use crate::scorer_spec::ScorerSpec;
+use crate::skew::{SkewCounts, SkewDetector};
 pub use imported_names::{IMPORT_STEP, match_imported_names};
 pub use input::{pipeline_features, set_scoring_input, training_parse_options};
 use optional_outputs::DetailColumns;
@@ -99,6 +100,7 @@ impl ScorerSpec {
             output,
             passthrough_indices,
             drift: self.drift.clone(),
+            skew: SkewDetector::new(&self.pipeline, &self.skew_reference),
             schema: Arc::new(Schema::new(fields)),
         })
     }
@@ -113,6 +115,7 @@ pub struct CompiledScorer {
     /// The indices of the key and `keep` columns in the prepared schema.
     passthrough_indices: Vec<usize>,
     drift: Option<Arc<DriftSpec>>,
+    skew: SkewDetector,
     schema: SchemaRef,
 }
 
@@ -142,6 +145,11 @@ impl CompiledScorer {
             ScorerOutput::Predictions(predictor, _) => predictor.unknown_categories(),
             ScorerOutput::Query(_) => Default::default(),
         }
+    }
+
+    /// Adds the values of prepared rows that were probably read differently than in training to `counts`.
+    pub fn count_skew(&self, rows: &RecordBatch, counts: &mut SkewCounts) -> Result<(), FitError> {
+        self.skew.count(rows, counts)
     }
 
     /// Returns the recommended number of rows per batch, which bounds the memory for optional outputs. Predictions do

@@ -9,6 +9,7 @@ use sheaf_learn::model::Model;
 use sheaf_statistics::drift::DriftSpec;
 
 use crate::fitted_pipeline::FeaturePipeline;
+use crate::skew::SkewReference;
 
 /// Everything needed to score rows. It is serialized and sent to workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -28,6 +29,9 @@ pub struct ScorerSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "expected")]
     pub mean_contributions: Vec<f64>,
+    /// The missing-value markers of the training data.
+    #[serde(default, skip_serializing_if = "SkewReference::is_empty")]
+    pub skew_reference: SkewReference,
     /// The drift monitoring to perform while scoring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "watch")]
@@ -44,6 +48,7 @@ impl ScorerSpec {
             keep: Vec::new(),
             details: PredictionDetails::default(),
             mean_contributions: Vec::new(),
+            skew_reference: SkewReference::default(),
             drift: None,
         }
     }

@@ -94,10 +94,16 @@ pub async fn record_read_files(
     target: &mut OutputTarget,
 ) -> Result<(), ExecutionError> {
     let stores = &execution.stores;
-    if target.mode == WriteMode::Append
-        || !reads_directory(plan, &stores.canonical(&target.location)?)
-        || target.is_delta_table(stores).await?
-    {
+    if target.mode == WriteMode::Append {
+        return Ok(());
+    }
+    let location = stores.canonical(&target.location)?;
+    if target.infers_format && list_read_files(plan).any(|file| file == location) {
+        return Err(report_overwritten_input(&location));
+    }
+    let prefix = format!("{}/", location.trim_end_matches('/'));
+    let reads_directory = list_read_files(plan).any(|file| file.starts_with(&prefix));
+    if !reads_directory || target.is_delta_table(stores).await? {
         return Ok(());
     }
     target.scope.read_files = Some(target.list_data_files(stores).await?);
@@ -109,12 +115,17 @@ pub async fn record_read_files(
     Ok(())
 }
 
-/// Returns whether a plan reads a file below a canonical location.
-fn reads_directory(plan: &DatasetPlan, location: &str) -> bool {
+/// Returns the error for predictions that would replace a file with the rows to score.
+pub fn report_overwritten_input(location: &str) -> ExecutionError {
+    let message = format!("cannot overwrite {location}, because it has the rows to score; choose another output file");
+    ExecutionError::new(ExecutionErrorKind::Job, message)
+}
+
+/// Returns the canonical locations of the files that a plan reads.
+fn list_read_files(plan: &DatasetPlan) -> impl Iterator<Item = &str> {
     let dataset = &plan.with_all_tables().dataset;
-    let prefix = format!("{}/", location.trim_end_matches('/'));
-    let mut files = list_tables(plan).iter().flat_map(|table| &table.files).chain(&dataset.files);
-    files.any(|file| file.location.starts_with(&prefix))
+    let files = list_tables(plan).iter().flat_map(|table| &table.files).chain(&dataset.files);
+    files.map(|file| file.location.as_str())
 }
 
 /// Returns the tables of a plan that the query engine can run.

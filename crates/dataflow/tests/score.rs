@@ -15,7 +15,7 @@ use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input};
 use sheaf_formats::convert::default_parse_options;
-use sheaf_job::{Job, PredictionDetails};
+use sheaf_job::Job;
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
 use sheaf_learn::decision::with_calibration_and_threshold;
 use sheaf_learn::model::conformal::ConformalIntervals;
@@ -75,15 +75,7 @@ fn train(job: &Job, batch: &RecordBatch) -> ScorerSpec {
     let encoded = encode(&EncodingSpec::features(job, &pipeline), &shards(batch, 1536)).unwrap();
     let output = sheaf_learn_core::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
-    let scorer = ScorerSpec {
-        drift: None,
-        pipeline,
-        model,
-        key: vec!["id".into()],
-        keep: vec!["city".into()],
-        details: PredictionDetails::default(),
-        mean_contributions: Vec::new(),
-    };
+    let scorer = ScorerSpec { key: vec!["id".into()], keep: vec!["city".into()], ..ScorerSpec::new(pipeline, model) };
     serde_json::from_str(&serde_json::to_string(&scorer).unwrap()).unwrap()
 }
 

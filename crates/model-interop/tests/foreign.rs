@@ -35,15 +35,7 @@ fn numbers(batch: &RecordBatch, column: usize) -> Vec<f64> {
 }
 
 fn score_rows(imported: &ImportedModel, rows: &RecordBatch) -> RecordBatch {
-    let scorer = ScorerSpec {
-        drift: None,
-        mean_contributions: Vec::new(),
-        pipeline: imported.artifact.pipeline.clone(),
-        model: imported.artifact.model.clone(),
-        key: Vec::new(),
-        keep: Vec::new(),
-        details: sheaf_job::PredictionDetails::default(),
-    };
+    let scorer = ScorerSpec::new(imported.artifact.pipeline.clone(), imported.artifact.model.clone());
     let stores = StoreRegistry::new(StoreOptions::default()).unwrap();
     scorer.compile(rows.schema(), &create_session(&stores, 0)).unwrap().score(rows).unwrap()
 }

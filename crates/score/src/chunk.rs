@@ -11,9 +11,11 @@
 use std::ops::Range;
 
 use futures::StreamExt as _;
+use serde::{Deserialize, Serialize};
 use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::prepared::PreparedShard;
 use sheaf_dataflow::reader::ShardReader;
+use sheaf_dataflow::skew::SkewCounts;
 use sheaf_errors::ExecutionError;
 use sheaf_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES};
 use sheaf_statistics::drift::DriftCounts;
@@ -21,6 +23,15 @@ use sheaf_storage::stores::StoreRegistry;
 
 /// The number of output rows, and their drift counts if they are monitored.
 pub type ChunkSummary = (u64, Option<DriftCounts>);
+
+/// The result of a chunk, which its task sends to the coordinator.
+#[derive(Serialize, Deserialize)]
+pub struct ChunkOutput {
+    /// The encoded rows.
+    pub fragments: Vec<FragmentIndex>,
+    /// The scored values that were probably read differently than in training.
+    pub skew: SkewCounts,
+}
 
 /// Returns the size of the output rows that a task buffers. Partitions share it, so it is larger if there are any.
 pub fn buffer_bytes(target: &FragmentTarget) -> usize {
@@ -34,15 +45,16 @@ pub async fn write_chunk(
     shards: Range<u32>,
     stores: &StoreRegistry,
     target: Option<&FragmentTarget>,
-) -> Result<(Vec<FragmentIndex>, ChunkSummary), ExecutionError> {
+) -> Result<(ChunkOutput, ChunkSummary), ExecutionError> {
     let mut writer = target.map(|target| FragmentWriter::new(stores, target, transform.schema(), buffer_bytes(target)));
     let mut drift_counts = transform.empty_drift_counts();
+    let mut skew = SkewCounts::default();
     let mut row_count = 0;
     let mut stream = reader.shards(shards);
     while let Some(shard) = stream.next().await {
         let shard = shard?;
         for slice in split_shard(&shard, transform.batch_rows()) {
-            let rows = transform.transform_and_count(&slice, &mut drift_counts)?;
+            let rows = transform.transform_and_count(&slice, &mut drift_counts, &mut skew)?;
             row_count += rows.num_rows() as u64;
             if let Some(writer) = &mut writer {
                 writer.push(&rows).await?;
@@ -54,7 +66,7 @@ pub async fn write_chunk(
         Some(writer) => writer.finish().await?,
         None => Vec::new(),
     };
-    Ok((fragments, (row_count, drift_counts)))
+    Ok((ChunkOutput { fragments, skew }, (row_count, drift_counts)))
 }
 
 /// Splits a shard into slices of at most `max_rows` rows.

@@ -32,6 +32,7 @@ pub fn build_scorer(artifact: ModelArtifact, request: &PredictRequest) -> Scorer
         keep,
         details,
         mean_contributions: artifact.mean_contributions,
+        skew_reference: artifact.skew_reference,
         ..ScorerSpec::new(artifact.pipeline, artifact.model)
     }
 }

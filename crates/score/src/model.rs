@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::features::warm_up_python;
 use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input, training_parse_options};
+use sheaf_dataflow::skew::SkewCounts;
 use sheaf_errors::suggest::closest_name;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_formats::convert::is_omitted_field;
@@ -116,7 +117,8 @@ impl LoadedModel {
             .as_ref()
             .map(|(monitor, drift_counts)| (Arc::clone(&monitor.drift_spec), Arc::clone(drift_counts)))
             .unzip();
-        let scorer = ScorerSpec { drift: drift_spec, ..ScorerSpec::new(artifact.pipeline, artifact.model) };
+        let skew_reference = artifact.skew_reference;
+        let scorer = ScorerSpec { drift: drift_spec, skew_reference, ..ScorerSpec::new(artifact.pipeline, artifact.model) };
         let columns = prepared_columns(&record, &scorer);
         let format = training_format(&record);
         let streaming_scorer =
@@ -311,14 +313,14 @@ impl ScoringPlan {
     }
 
     /// Returns one output row for each input row, in order, with nulls where the query drops a row. Unused columns are
-    /// ignored.
+    /// ignored. Also returns the values that were probably read differently than in training.
     ///
     /// # Errors
     /// Returns a `Data` error if a column is missing or a value cannot be converted to its column's type.
-    pub fn score(&self, input: &RequestRows) -> Result<RecordBatch, ExecutionError> {
+    pub fn score(&self, input: &RequestRows) -> Result<(RecordBatch, SkewCounts), ExecutionError> {
         let (refused, row_count) = (|message: String| ExecutionError::new(ExecutionErrorKind::Data, message), input.num_rows());
         if row_count == 0 {
-            return Ok(RecordBatch::new_empty(self.output_schema()));
+            return Ok((RecordBatch::new_empty(self.output_schema()), SkewCounts::default()));
         }
         let flattened = input.flatten(&self.format)?;
         let input = flattened.as_ref().unwrap_or(input);
@@ -356,6 +358,6 @@ impl ScoringPlan {
             columns,
             &RecordBatchOptions::new().with_row_count(Some(row_count)),
         );
-        Ok(self.scorer.score(&batch.map_err(ExecutionError::internal)?)?)
+        Ok(self.scorer.score_with_skew(&batch.map_err(ExecutionError::internal)?)?)
     }
 }

@@ -90,8 +90,8 @@ fn from_records(request: &JsonDocument, rows: JsonPosition) -> Result<JsonColumn
 }
 
 /// Builds the response as MLflow does: a list of values for one output column, or a list of records for several. The
-/// keys of a record are sorted.
-pub fn build_response(scored: &RecordBatch) -> Result<Vec<u8>, ExecutionError> {
+/// keys of a record are sorted. Warnings follow under a key of their own.
+pub fn build_response(scored: &RecordBatch, warnings: &[String]) -> Result<Vec<u8>, ExecutionError> {
     let mut columns = BTreeMap::new();
     for (field, column) in scored.schema_ref().fields().iter().zip(scored.columns()) {
         columns.insert(field.name(), (format!("{}:", Value::from(field.name().as_str())), to_json_values(column)?));
@@ -110,7 +110,12 @@ pub fn build_response(scored: &RecordBatch) -> Result<Vec<u8>, ExecutionError> {
         }
         body.extend(has_records.then_some(b'}'));
     }
-    body.extend_from_slice(b"]}");
+    body.push(b']');
+    if !warnings.is_empty() {
+        body.extend_from_slice(br#","warnings":"#);
+        serde_json::to_writer(&mut body, warnings).map_err(ExecutionError::internal)?;
+    }
+    body.push(b'}');
     Ok(body)
 }
 
@@ -176,7 +181,7 @@ mod tests {
             (scored.project(&[1]).unwrap(), json!([1.0, null])),
             (scored.slice(0, 0), json!([])),
         ] {
-            assert_eq!(build_response(&scored).unwrap(), json!({"predictions": predictions}).to_string().into_bytes());
+            assert_eq!(build_response(&scored, &[]).unwrap(), json!({"predictions": predictions}).to_string().into_bytes());
         }
     }
 }

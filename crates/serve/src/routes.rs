@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use axum::Router;
 use axum::extract::{Path, Query, Request, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
@@ -27,6 +27,9 @@ use crate::served_model::ServedModel;
 use crate::{ServerState, inference, json_response, mlflow};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The maximum size of a response's warning headers. Proxies reject headers of more than a few kilobytes.
+const MAX_WARNING_HEADER_BYTES: usize = 2048;
 
 type SharedState = State<Arc<ServerState>>;
 type UrlParams = BTreeMap<String, String>;
@@ -194,22 +197,43 @@ async fn score_request(
             input.num_rows(),
             query.map_or(plan.required_columns.len(), |query| query.max_values_per_row()),
         )?;
-        let scored = plan.score(&input).map_err(|error| match model.prepared_only_reason() {
+        let (scored, skew) = plan.score(&input).map_err(|error| match model.prepared_only_reason() {
             Some(reason) => error.context(format!("the model takes prepared rows ({reason})")),
             None => error,
         })?;
+        let warnings = skew.list_warnings();
         let response = match formats.1 {
             BodyFormat::Arrow => body::arrow_response(&scored)?,
             _ if is_open_inference => inference::build_response(&model.record, &response_options, &scored)?,
-            _ => json_response::serialized_json(mlflow::build_response(&scored)?),
+            _ => json_response::serialized_json(mlflow::build_response(&scored, &warnings)?),
         };
         drop(body_permit);
-        Ok((scored.num_rows(), response))
+        Ok::<_, HttpError>((scored.num_rows(), response, warnings))
     };
-    if is_small {
-        return score_body();
+    let (rows, mut response, warnings) = if is_small {
+        score_body()?
+    } else {
+        let scoring_permit = Arc::clone(permits).acquire_owned().await.map_err(ExecutionError::internal)?;
+        // The permit moves into the blocking task, so it is held until scoring ends even if the client disconnects.
+        tokio::task::spawn_blocking(move || (score_body(), scoring_permit).0).await.map_err(ExecutionError::internal)??
+    };
+    if !warnings.is_empty() {
+        served.log_warnings(&warnings);
+        add_warning_headers(response.headers_mut(), &warnings)?;
     }
-    let scoring_permit = Arc::clone(permits).acquire_owned().await.map_err(ExecutionError::internal)?;
-    // The permit moves into the blocking task, so it is held until scoring ends even if the client disconnects.
-    tokio::task::spawn_blocking(move || (score_body(), scoring_permit).0).await.map_err(ExecutionError::internal)?
+    Ok((rows, response))
+}
+
+/// Adds a `sheaf-warning` header for each warning that fits, with escapes for all characters that are not printable ASCII.
+fn add_warning_headers(headers: &mut HeaderMap, warnings: &[String]) -> Result<(), ExecutionError> {
+    let escape = |c: char| if c == ' ' || c.is_ascii_graphic() { c.to_string() } else { c.escape_unicode().to_string() };
+    let mut free_bytes = MAX_WARNING_HEADER_BYTES;
+    for warning in warnings {
+        let mut text: String = warning.chars().map(escape).collect();
+        text.truncate(MAX_WARNING_HEADER_BYTES);
+        let Some(remaining) = free_bytes.checked_sub(text.len()) else { break };
+        free_bytes = remaining;
+        headers.append("sheaf-warning", HeaderValue::try_from(text).map_err(ExecutionError::internal)?);
+    }
+    Ok(())
 }

@@ -4,8 +4,8 @@
 //! loaded. If the model is monitored, a background task also stores *observations*, which compare the recently scored
 //! rows with the training data to detect drift.
 
-use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::{Duration, Instant};
 
 use sheaf_alerts::alert::WebhookAlert;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
@@ -23,6 +23,9 @@ use crate::{ServeOptions, ServerState};
 /// Interval for polling whether requests still hold a replaced version.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The minimum time between two log entries with the warnings of a model's requests.
+const WARNING_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
 /// A model reference and the version that it currently resolves to.
 pub struct ServedModel {
     /// The reference that the server was started with, such as `NAME@ALIAS`.
@@ -30,6 +33,7 @@ pub struct ServedModel {
     /// Limits the requests that wait for this model's Python code, so that they take no permits from other models.
     pub python_permits: Arc<Semaphore>,
     current: RwLock<Arc<LoadedModel>>,
+    warnings_logged_at: Mutex<Option<Instant>>,
 }
 
 /// Loads the version that a reference points to, and starts its Python code.
@@ -45,7 +49,18 @@ impl ServedModel {
     /// Resolves `reference` and loads the model.
     pub async fn open(registry: &ModelRegistry, reference: &str, options: &ServeOptions) -> Result<Self, ExecutionError> {
         let current = RwLock::new(Arc::new(load(registry, reference, options).await?));
-        Ok(Self { reference: reference.to_owned(), python_permits: Arc::new(Semaphore::new(options.threads)), current })
+        let python_permits = Arc::new(Semaphore::new(options.threads));
+        Ok(Self { reference: reference.to_owned(), python_permits, current, warnings_logged_at: Mutex::default() })
+    }
+
+    /// Logs the warnings of a request, unless those of another one were logged recently.
+    pub fn log_warnings(&self, warnings: &[String]) {
+        let mut logged_at = self.warnings_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_none_or(|time| time.elapsed() >= WARNING_LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            drop(logged_at);
+            warnings.iter().for_each(|warning| info!(model = %self.reference, %warning, "a response has a warning"));
+        }
     }
 
     /// Returns the version that new requests use.

@@ -20,14 +20,16 @@ use crate::render::ProgressReporter;
 use crate::watch::{WatchOutcome, interrupted};
 
 impl RemoteCluster {
-    /// Runs a prediction job whose destination is a directory on this machine, which `local_stores` must allow.
-    pub async fn predict_to_local_directory(
+    /// Runs a prediction job whose destination is on this machine. `local_stores` must allow it, and `scratch`.
+    pub async fn predict_to_local_output(
         &self,
         request: PredictRequest,
         local_stores: &StoreRegistry,
+        scratch: &Path,
         progress: &ProgressReporter,
     ) -> Result<RunOutcome, CommandError> {
-        let target = request.output_target(ulid::Ulid::new().to_string());
+        let mut target = request.output_target(ulid::Ulid::new().to_string());
+        target.temporary_directory = scratch.to_string_lossy().into_owned();
         if target.is_delta_table(local_stores).await? {
             return Err(CommandError::usage(format!(
                 "a cluster cannot write the Delta table {} on this machine\n  hint: write to a location of the cluster, or to a \

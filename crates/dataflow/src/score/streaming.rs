@@ -32,6 +32,7 @@ use self::input_columns::{InputColumns, flat_schema, sql_type, unflattened_prepa
 pub use self::whole_table::WholeTable;
 use super::{CompiledScorer, ScorerSpec, pipeline_features};
 use crate::features::FitError;
+use crate::skew::SkewCounts;
 
 /// Scores Arrow batches that the caller supplies. It can be shared between threads.
 pub struct StreamingScorer {
@@ -169,10 +170,21 @@ impl StreamingScorer {
     /// # Errors
     /// Returns an error if a value cannot be converted to the type that its column had in training.
     pub fn score(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+        self.score_rows(rows, None)
+    }
+
+    /// Like [`Self::score`], but also returns the values that were probably read differently than in training.
+    pub fn score_with_skew(&self, rows: &RecordBatch) -> Result<(RecordBatch, SkewCounts), FitError> {
+        let mut skew = SkewCounts::default();
+        let scored = self.score_rows(rows, Some(&mut skew))?;
+        Ok((scored, skew))
+    }
+
+    fn score_rows(&self, rows: &RecordBatch, skew: Option<&mut SkewCounts>) -> Result<RecordBatch, FitError> {
         let input = self.input.read(rows)?;
-        let Some(prepare) = &self.prepare else { return self.score_prepared(&input) };
+        let Some(prepare) = &self.prepare else { return self.score_prepared(&input, skew) };
         let prepared = prepare.evaluate(input.columns().to_vec(), input.num_rows()).map_err(|e| read_error(&e))?;
-        let scored = self.score_prepared(&prepared.batch)?;
+        let scored = self.score_prepared(&prepared.batch, skew)?;
         // The query dropped no rows, so the output is already aligned with the input.
         if prepared.source_rows.len() == rows.num_rows() {
             return scored.with_schema(self.schema()).map_err(|e| read_error(&e.into()));
@@ -184,9 +196,12 @@ impl StreamingScorer {
         take_rows(&scored, &UInt32Array::from(positions))
     }
 
-    /// Scores prepared rows and updates the drift counts.
-    fn score_prepared(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+    /// Scores prepared rows and updates the counts of drift and skew.
+    fn score_prepared(&self, rows: &RecordBatch, skew: Option<&mut SkewCounts>) -> Result<RecordBatch, FitError> {
         let scored = self.score_in_batches(rows)?;
+        if let Some(skew) = skew {
+            self.scorer.count_skew(rows, skew)?;
+        }
         if let Some(counts) = &self.drift_counts {
             self.scorer.update_drift_counts(rows, &scored, &mut counts.lock().unwrap_or_else(PoisonError::into_inner))?;
         }

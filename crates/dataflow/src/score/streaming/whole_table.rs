@@ -14,6 +14,7 @@ use super::input_columns::{InputColumns, flatten_structs, sql_type, unflattened_
 use super::lineage::run_traced;
 use super::{PlannedTable, StreamingScorer, plan_table, read_error, take_rows};
 use crate::features::FitError;
+use crate::skew::SkewCounts;
 
 /// The prepared rows of a table, and the input row that each belongs to.
 pub struct WholeTable {
@@ -72,11 +73,13 @@ impl WholeTable {
         self.prepared.schema_ref()
     }
 
-    /// Returns one row of predictions for each input row, in order. `scorer` must have been planned for prepared rows.
+    /// Returns one row of predictions for each input row, in order, and their skew. `scorer` must have been planned for
+    /// prepared rows.
     ///
     /// # Errors
     /// Returns an error if a value cannot be converted to the type that its column had in training.
-    pub fn score(&self, scorer: &StreamingScorer) -> Result<RecordBatch, FitError> {
-        take_rows(&scorer.score(&self.prepared)?, &self.positions)
+    pub fn score(&self, scorer: &StreamingScorer) -> Result<(RecordBatch, SkewCounts), FitError> {
+        let (scored, skew) = scorer.score_with_skew(&self.prepared)?;
+        Ok((take_rows(&scored, &self.positions)?, skew))
     }
 }
