@@ -150,7 +150,9 @@ pub fn section_target(job: &Job, section: &str) -> Option<OutputTarget> {
             (to, mode, format, partition_by, options)
         }
     };
-    Some(OutputTarget { location, mode, format, partition_by, options, writer: output_owner(job, section), ..Default::default() })
+    let writer = output_owner(job, section);
+    let infers_format = section == "predict";
+    Some(OutputTarget { location, mode, format, infers_format, partition_by, options, writer, ..Default::default() })
 }
 
 /// Returns the job that prepares the rows for a `predict` section.

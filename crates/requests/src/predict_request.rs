@@ -8,7 +8,7 @@ use sheaf_output::OutputTarget;
 use sheaf_registry::job_result::{JobResult, ModelIdentity, NullableField, ResultState, SCORED_ROWS};
 use sheaf_table_spec::{TableFormat, WriteMode, WriteOptions};
 
-/// A request to score rows with a model and write the predictions as Parquet.
+/// A request to score rows with a model and write the predictions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PredictRequest {
     /// The model's tables (some of them replaced), `prepare` query, parameters and column roles. Nothing is trained.
@@ -19,7 +19,7 @@ pub struct PredictRequest {
     pub artifact: String,
     /// The model reference as the user wrote it.
     pub reference: String,
-    /// The output directory, which is local or in an object store.
+    /// The output directory or text file, which is local or in an object store.
     #[serde(rename = "to")]
     pub destination: String,
     /// The write mode, which determines what happens to existing rows.
@@ -79,6 +79,7 @@ impl PredictRequest {
             location: self.destination.clone(),
             mode: self.mode,
             format: self.format,
+            infers_format: true,
             writer: self.writer(),
             token,
             partition_by: self.partition_by.clone(),
