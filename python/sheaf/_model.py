@@ -181,6 +181,9 @@ class Model(VersionedPickle, RecommenderQueries):
         so the join is not run. A warning is issued if one of the input tables also has all the columns that the model
         needs, because that table may have been passed by mistake. `prepared=True` silences the warning.
 
+        If the model has a `monitor` section, tables that are passed by name are checked for drift. A violated limit
+        gives a warning, and the predictions are returned.
+
         Parameters
         ----------
         rows
@@ -253,7 +256,17 @@ class Model(VersionedPickle, RecommenderQueries):
         """Scores rows with `sheaf predict`. They are rows of the table `name`, or prepared rows if that is `None`."""
         source = ["--input", "-"] if name is None else ["--table", f"{name}=-"]
         command = ["predict", self.reference, *source, "--to", "-", *options]
-        return self._registry.call(command, make_input=stream(rows), read=read_stream, use_server=True)
+        messages: list[str] = []
+        scored = self._registry.call(
+            command,
+            make_input=stream(rows),
+            read=read_stream,
+            use_server=True,
+            warn=lambda message, _: messages.append(message),
+        )
+        for message in messages:
+            warnings.warn(message, stacklevel=3)
+        return scored
 
     def _options(self, explain: bool | int, keep: list[str] | None) -> list[str]:
         options = [f"--keep={','.join(keep)}"] if keep else []
@@ -342,10 +355,16 @@ class Model(VersionedPickle, RecommenderQueries):
         with tempfile.TemporaryDirectory(prefix="sheaf-predict-") as folder:
             table_options, target = _table_options(tables | converted, Path(folder)), Path(folder) / "scored"
             command = ["predict", self.reference, *table_options, "--to", str(target), "--quiet"]
-            result = self._registry.call_json([*command, *options])
+            try:
+                result = self._registry.call_json([*command, *options])
+            except CheckFailedError as error:
+                # A violated limit of `monitor` fails the command after it has written the predictions.
+                if not (error.result and error.result.get("outputs")):
+                    raise
+                result = error.result
+                warnings.warn(error.reason or str(error), stacklevel=3)
             for warning in result.get("warnings") or []:
-                if warning.startswith("tables."):
-                    warnings.warn(warning, stacklevel=3)
+                warnings.warn(warning, stacklevel=3)
             files = sorted(str(file) for file in target.rglob("*.parquet"))
             scored = ds.dataset(files).to_table()
         identifying = list(dict.fromkeys([*self._key, *keep]))
