@@ -1,10 +1,19 @@
 //! Borderless text tables, laid out with `comfy_table` to fit the output width, and aligned key-value lists.
 
-use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, presets};
+use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, Width, presets};
 use sheaf_report::table::ColumnAlign;
 
 use super::OutputStyle;
 use super::escape::{escape_message, escape_value};
+
+/// The width below which no column is wrapped, even if the table then exceeds the output width.
+const MIN_WIDTH: u16 = 8;
+
+/// The same for a `NoWrap` column. Identifiers and times are shorter, but the user's column names may be longer.
+const MIN_NO_WRAP_WIDTH: u16 = 32;
+
+/// The spaces on both sides of a cell.
+const PADDING: u16 = 2;
 
 /// Renders a table with a header row. Cells that do not fit are wrapped. The output ends with a newline.
 pub fn table(style: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<String>]) -> String {
@@ -23,12 +32,29 @@ pub fn table(style: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<S
             row.iter().zip(columns).map(|(text, (_, align))| Cell::new(escape_message(text)).set_alignment(alignment(*align))),
         );
     }
-    for (column, (_, align)) in table.column_iter_mut().zip(columns) {
-        if *align == ColumnAlign::NoWrap {
+    constrain_widths(&mut table, columns, style.width);
+    table.lines().map(|rule_char| format!("{}\n", rule_char.trim_end())).collect()
+}
+
+/// Keeps `NoWrap` columns whole, unless that leaves too little for the others.
+fn constrain_widths(table: &mut Table, columns: &[(&str, ColumnAlign)], available_width: usize) {
+    let content_widths = table.column_max_content_widths();
+    let needed_width = |(width, (_, align)): (&u16, &(&str, ColumnAlign))| {
+        let content = if *align == ColumnAlign::NoWrap { *width } else { MIN_WIDTH.min(*width) };
+        usize::from(content) + usize::from(PADDING)
+    };
+    let separators = columns.len().saturating_sub(1);
+    let is_crowded = content_widths.iter().zip(columns).map(needed_width).sum::<usize>() + separators > available_width;
+
+    for ((column, (_, align)), width) in table.column_iter_mut().zip(columns).zip(content_widths) {
+        let is_no_wrap = *align == ColumnAlign::NoWrap;
+        let min_width = if is_no_wrap { MIN_NO_WRAP_WIDTH } else { MIN_WIDTH };
+        if is_crowded && width > min_width {
+            column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(min_width + PADDING)));
+        } else if is_crowded || is_no_wrap {
             column.set_constraint(ColumnConstraint::ContentWidth);
         }
     }
-    table.lines().map(|rule_char| format!("{}\n", rule_char.trim_end())).collect()
 }
 
 fn alignment(align: ColumnAlign) -> CellAlignment {
@@ -81,6 +107,22 @@ mod tests {
         let text = table(&OutputStyle::plain(40), &COLUMNS, &rows());
         assert_eq!(text, expected, "\n{text}");
         assert!(table(&OutputStyle::terminal(80), &COLUMNS, &rows()).lines().all(|l| l.chars().count() < 80));
+    }
+
+    #[test]
+    fn a_long_name_never_leaves_one_character_per_line() {
+        let long = "How satisfied were you with the time that it took us to answer your most recent request for help?";
+        for name_align in [ColumnAlign::NoWrap, ColumnAlign::Left] {
+            for (header, cell) in [("column", long), (long, "x"), ("column", &"x".repeat(100))] {
+                let columns = [(header, name_align), ("type", ColumnAlign::Left), ("mean", ColumnAlign::Right)];
+                let rows = [vec![cell.to_owned(), "float64".to_owned(), "-1234.57".to_owned()]];
+                for width in [60, 80, 100, 110] {
+                    let text = table(&OutputStyle::plain(width), &columns, &rows);
+                    assert!(text.contains("float64") && text.contains("-1234.57") && text.lines().count() <= 6, "\n{text}");
+                    assert!(text.lines().all(|line| line.len() <= width), "\n{text}");
+                }
+            }
+        }
     }
 
     #[test]
