@@ -285,8 +285,7 @@ fn leaf_index_model(model: &TreeModel, schema: &EncodedSchema) -> (EncodedSchema
         link: LinkFunction::Identity,
         base: vec![0.0; trees.len()],
         trees,
-        single_precision: false,
-        encodings: Vec::new(),
+        ..model.clone()
     };
     (EncodedSchema { classes, ..schema.clone() }, Model::Trees(model))
 }

@@ -16,6 +16,7 @@ use sheaf_job::{Job, TrainSpec};
 use sheaf_learn::decision::scores;
 use sheaf_learn::metrics::model_assessment::{self, AssessmentSpec};
 use sheaf_learn::model::Model;
+use sheaf_learn::model::packed::PackedModel;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::DataSplit;
@@ -80,13 +81,14 @@ impl EvaluatedModel<'_> {
             "decide",
             scores::NAME,
             encoding,
-            json!({"model": self.model, "features": self.encoding.outputs.len(), "terms": terms}),
+            json!({"model": PackedModel(self.model), "features": self.encoding.outputs.len(), "terms": terms}),
         )
     }
 }
 
 impl AssessmentRequest {
-    pub fn into_fit_request(self) -> FitRequest {
+    pub fn into_fit_request(mut self) -> FitRequest {
+        self.assessment.models.iter_mut().for_each(Model::pack);
         build_fit_request("evaluate", model_assessment::NAME, self.encoding, json!(self.assessment))
     }
 }

@@ -330,7 +330,8 @@ impl DistributedAlgorithm for TreeBoosting {
             self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref(), self.schema.count_inputs());
         let iterations = (model.trees.len() / outputs) as u32;
         let warnings = [self.warnings(&state, rounds), self.describe_data_problems(&state)].concat();
-        let (model, loss) = (TaggedModel(model), losses.train);
+        let model = TaggedModel(TreeModel { is_packed: true, ..model });
+        let loss = losses.train;
         // A forest reports only its first and last loss.
         let is_measured = |i: &usize| !self.settings.forest || [0, rounds].contains(i);
         let losses = || (0..state.losses.len()).filter(is_measured).map(|i| state.losses[i]);

@@ -1,4 +1,4 @@
-//! Category encodings: lookup tables from a category to the bin of one of its target statistics.
+//! Category encodings: lookup tables from a category to the bin of one of its target statistics, or to its own bin.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use sheaf_learn_core::shard::{EncodedColumn, EncodedShard};
 
 use super::category_folds::FOLDS;
 
-/// A numeric input of a model's trees that is derived from a categorical feature.
+/// An input of a model's trees that is derived from a categorical feature. It has either thresholds or categorical splits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CategoryEncoding {
     /// The categorical feature.

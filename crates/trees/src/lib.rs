@@ -23,7 +23,7 @@
 //! * Multiclass forests with the Gini criterion: [`gini_split`].
 //! * Variants: [`quantile_leaves`] (leaf values that are quantiles of residuals) and [`dropout`] (DART).
 //! * Finished trees: [`binned_tree`] (thresholds are bins, applied by workers) and [`tree`] (thresholds are values,
-//!   stored in the model).
+//!   stored in the model), whose categorical splits have a [`category_set`]. Stages exchange [`packed_trees`].
 //! * Prediction: [`split_inputs`] converts feature values, and [`simd_ensemble`] evaluates many rows at once.
 //! * Sparse features: [`sparse`] for training, and [`sparse_predict`] for prediction.
 //! * Imported models that accumulate in `f32`: [`predict_f32`].
@@ -47,6 +47,7 @@ mod bundled_bins;
 pub mod categorical_split;
 pub mod category_encoding;
 pub mod category_folds;
+pub mod category_set;
 mod category_statistics;
 pub mod cell_layout;
 mod column_sampling;
@@ -74,6 +75,7 @@ pub mod node_sums;
 mod numeric_traversal;
 pub mod objective;
 pub mod owner_routing;
+mod packed_trees;
 pub mod params;
 pub mod partial;
 pub mod partition;

@@ -15,15 +15,16 @@ use sheaf_numeric::simd::SimdLevel;
 use super::binned_tree::BinnedTree;
 use super::bins::BinMappers;
 use super::category_encoding::CategoryEncoding;
+use super::category_set::CategoryLookup;
 use super::importance::importance;
 use super::numeric_traversal::{BLOCK_ROWS, NumericTree};
 use super::objective::{LinkFunction, TreeObjective};
-use super::predict_f32;
 use super::simd_ensemble::SimdEnsemble;
 use super::simd_traversal::MIN_SIMD_ROWS;
 use super::sparse_predict::SparseScorer;
 use super::split_inputs::{NO_CATEGORY, SplitInputEncoder};
-use super::tree::DecisionTree;
+use super::tree::{DecisionTree, choose_encodings};
+use super::{packed_trees, predict_f32};
 
 /// An additive ensemble of decision trees.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -35,6 +36,7 @@ pub struct TreeModel {
     /// The base score of each output.
     pub base: Vec<f64>,
     /// The trees, in the order in which they are added. Tree `i` contributes to output `i % outputs`.
+    #[serde(deserialize_with = "packed_trees::deserialize")]
     pub trees: Vec<DecisionTree>,
     /// Whether inputs, scores and predictions are rounded to `f32` after every operation, to match the library that an
     /// imported model comes from ([`super::predict_f32`]).
@@ -44,21 +46,30 @@ pub struct TreeModel {
     /// The inputs of the trees that follow the features of the schema.
     #[serde(default)]
     pub encodings: Vec<CategoryEncoding>,
+    /// Whether JSON has the trees as one string, which suits the parameters and the result of a stage. A deserialized model
+    /// is never packed.
+    #[serde(skip)]
+    pub is_packed: bool,
 }
 
 /// JSON omits `single` and `encodings` when they are unused, so that existing model hashes do not change. The binary
 /// format has no field names, so it always includes them.
 impl Serialize for TreeModel {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { task, link, base, trees, single_precision, encodings } = self;
+        let Self { task, link, base, trees, single_precision, encodings, is_packed } = self;
         let has_encodings_field = !encodings.is_empty() || !serializer.is_human_readable();
         let has_single_field = *single_precision || !serializer.is_human_readable();
+        let is_packed = *is_packed && serializer.is_human_readable();
         let mut fields =
             serializer.serialize_struct("TreeModel", 4 + usize::from(has_single_field) + usize::from(has_encodings_field))?;
         fields.serialize_field("task", task)?;
         fields.serialize_field("link", link)?;
         fields.serialize_field("base", base)?;
-        fields.serialize_field("trees", trees)?;
+        if is_packed {
+            fields.serialize_field("trees", &packed_trees::pack(trees))?;
+        } else {
+            fields.serialize_field("trees", trees)?;
+        }
         if has_single_field {
             fields.serialize_field("single", single_precision)?;
         }
@@ -81,12 +92,13 @@ impl TreeModel {
         binned_trees: &[BinnedTree],
         factor: f64,
     ) -> Result<Self, LearnError> {
-        let mut trees: Vec<DecisionTree> = binned_trees.iter().map(|tree| DecisionTree::new(tree, bins)).collect();
+        let (encoded_columns, encodings) = choose_encodings(binned_trees, bins);
+        let mut trees: Vec<DecisionTree> =
+            binned_trees.iter().map(|tree| DecisionTree::new(tree, bins, &encoded_columns)).collect();
         trees.iter_mut().flat_map(|t| &mut t.value).for_each(|v| *v *= factor);
         if trees.iter().any(|t| t.value.iter().any(|v| !v.is_finite())) {
             return Err(LearnError::Data("leaf values overflow: scale the target, or set `l2` above 0".into()));
         }
-        let encodings = bins.encodings.iter().map(|(column, table)| table.to_encoding(bins.source_feature(*column))).collect();
         Ok(Self {
             task: objective.task(),
             link: objective.link(),
@@ -94,6 +106,7 @@ impl TreeModel {
             trees,
             single_precision: false,
             encodings,
+            is_packed: false,
         })
     }
 
@@ -358,7 +371,7 @@ pub(super) fn goes_left(tree: &DecisionTree, split: usize, bits: u32) -> bool {
     if is_missing {
         tree.missing_left[split]
     } else if tree.categorical[split] {
-        tree.left_categories[split].binary_search(&bits).is_ok()
+        tree.left_categories[split].contains(bits)
     } else {
         x <= tree.threshold[split] as f32
     }
@@ -369,7 +382,7 @@ pub(super) fn goes_left(tree: &DecisionTree, split: usize, bits: u32) -> bool {
 struct TraversalNode {
     threshold: f32,
     /// The feature index, with the flags `MISSING_LEFT` and `CATEGORICAL` in the top bits. For a categorical split, the
-    /// bits of `threshold` hold the offset of its bitset.
+    /// bits of `threshold` hold the offset of its set.
     feature: u32,
     /// Right child, left child.
     children: [u32; 2],
@@ -382,32 +395,6 @@ const CATEGORICAL: u32 = 1 << 30;
 /// The mask for the feature index.
 const FEATURE_MASK: u32 = CATEGORICAL - 1;
 
-/// The concatenated bitsets of the categories that go left at each split.
-///
-/// Each set starts with a word that holds the bit position to which all larger categories are clamped. Category `c` is
-/// bit `c + 1`, so the missing category wraps to bit 0. The first set is empty.
-struct CategoryBitsets(Vec<u64>);
-
-impl CategoryBitsets {
-    /// Appends a set, and returns its offset.
-    fn push(&mut self, categories: &[u32], missing_left: bool) -> u32 {
-        let (offset, limit) = (self.0.len(), categories.iter().max().map_or(0, |category| category + 1) + 1);
-        self.0.push(u64::from(limit));
-        // Make room for the header word and for the bits `0..=limit`.
-        self.0.resize(offset + 2 + limit as usize / 64, 0);
-        let bits = &mut self.0[offset + 1..];
-        bits[0] |= u64::from(missing_left);
-        categories.iter().map(|category| category + 1).for_each(|bit| bits[bit as usize / 64] |= 1 << (bit % 64));
-        offset as u32
-    }
-
-    #[inline(always)]
-    fn contains(&self, offset: u32, category: u32) -> bool {
-        let position = u64::from(category.wrapping_add(1)).min(self.0[offset as usize]);
-        self.0[offset as usize + 1 + position as usize / 64] >> (position % 64) & 1 == 1
-    }
-}
-
 /// A tree in traversal form, with its splits numbered before its leaves.
 struct TreeTraversal {
     /// The number of splits.
@@ -418,7 +405,7 @@ struct TreeTraversal {
     numeric: Option<NumericTree>,
     /// The nodes of a tree with categorical splits.
     nodes: Vec<TraversalNode>,
-    sets: CategoryBitsets,
+    sets: CategoryLookup,
 }
 
 impl TreeTraversal {
@@ -433,11 +420,11 @@ impl TreeTraversal {
                 values,
                 numeric: Some(NumericTree::new(tree)),
                 nodes: Vec::new(),
-                sets: CategoryBitsets(Vec::new()),
+                sets: CategoryLookup::new(),
             };
         }
         // Numeric splits look up the empty set at offset 0, and ignore the result.
-        let (mut nodes, mut sets) = (Vec::with_capacity(2 * splits + 1), CategoryBitsets(vec![0; 2]));
+        let (mut nodes, mut sets) = (Vec::with_capacity(2 * splits + 1), CategoryLookup::new());
         for i in 0..splits {
             let mut feature = tree.feature[i] | if tree.missing_left[i] { MISSING_LEFT } else { 0 };
             let children = [node_index(tree.right[i]), node_index(tree.left[i])];

@@ -8,12 +8,12 @@ use std::ops::Range;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_numeric::simd::SimdLevel;
 
-use super::MAX_BINS;
 use super::binned_tree::{BinRange, SplitRule};
 use super::bins::{FeatureBins, bin_rows};
 use super::category_encoding::CategoryEncoding;
 use super::simd_traversal::{ByteTest, CHUNK_ROWS, MAX_SIMD_LEAVES, SimdTree};
 use super::tree::DecisionTree;
+use super::{CELLS_PER_FEATURE, MAX_BINS};
 
 /// The number of trees that share tables. It limits the columns of a chunk, so that they stay in cache.
 const GROUP_TREES: usize = 8;
@@ -26,6 +26,8 @@ pub(super) struct SimdEnsemble {
     /// The numeric features that splits use, with their bins.
     numbers: Vec<(usize, FeatureBins)>,
     encodings: Vec<CategoryEncoding>,
+    /// The number of features, and so the input that the first encoding is.
+    feature_count: usize,
     groups: Vec<TreeGroup>,
 }
 
@@ -39,7 +41,7 @@ struct TreeGroup {
 }
 
 impl TreeGroup {
-    /// Stores a split on a feature with `categories` categories, and returns its table and bit.
+    /// Stores a split on a feature or an encoding with `categories` categories, and returns its table and bit.
     fn add_split(&mut self, tree: &DecisionTree, split: usize, categories: usize) -> (usize, u8) {
         let feature = tree.feature[split];
         let last_table = self.tables.iter().rposition(|table| table.feature == feature);
@@ -50,8 +52,8 @@ impl TreeGroup {
         }
         let bit = self.free_bits[index];
         self.free_bits[index] <<= 1;
-        let left =
-            tree.left_categories[split].iter().map(|category| *category as usize).filter(|category| *category < categories);
+        let left = tree.left_categories[split].to_vec();
+        let left = left.into_iter().map(|category| category as usize).filter(|category| *category < categories);
         left.chain(tree.missing_left[split].then_some(categories))
             .for_each(|category| self.tables[index].values[category] |= bit);
         (index, bit)
@@ -86,6 +88,10 @@ impl SimdEnsemble {
                     let (table, bit) = group.add_split(tree, split, names.len());
                     Some((edges.len() + encodings.len() + table, ByteTest::LeftBit(bit)))
                 }
+                (None, true) => {
+                    let (table, bit) = group.add_split(tree, split, CELLS_PER_FEATURE);
+                    Some((edges.len() + encodings.len() + table, ByteTest::LeftBit(bit)))
+                }
                 _ => None,
             }
         };
@@ -101,7 +107,7 @@ impl SimdEnsemble {
             groups.push(group);
         }
         let numbers = edges.into_iter().map(|(feature, edges)| (feature, FeatureBins::from_edges(edges))).collect();
-        Some(Self { numbers, encodings: encodings.to_vec(), groups })
+        Some(Self { numbers, encodings: encodings.to_vec(), feature_count: schema.features.len(), groups })
     }
 
     /// Adds all trees, in order, to the row-major `scores` of `rows`, which have `outputs` values per row.
@@ -122,21 +128,30 @@ impl SimdEnsemble {
         let mut bins = vec![0; (first_table + max_tables) * stride];
         for (first_row, scores) in rows.step_by(CHUNK_ROWS).zip(scores.chunks_mut(CHUNK_ROWS * outputs)) {
             let count = scores.len() / outputs;
-            let look_up = |tables: &[CategoryEncoding], columns: &mut [u8]| {
-                for (table, column) in tables.iter().zip(columns.chunks_mut(stride)) {
-                    column.iter_mut().zip(table.look_up(shard, first_row..first_row + count)).for_each(|(out, byte)| *out = byte);
-                }
+            let look_up = |table: &CategoryEncoding, column: &mut [u8]| {
+                column.iter_mut().zip(table.look_up(shard, first_row..first_row + count)).for_each(|(out, byte)| *out = byte);
             };
             for ((j, feature), bins) in self.numbers.iter().zip(bins.chunks_mut(stride)) {
                 let bins = &mut bins[..count];
                 bin_rows(simd_level, feature, &shard.columns[*j], first_row, bins).expect("the shard was encoded for this model");
             }
-            look_up(&self.encodings, &mut bins[self.numbers.len() * stride..]);
+            for (encoding, column) in self.encodings.iter().zip(bins.chunks_mut(stride).skip(self.numbers.len())) {
+                look_up(encoding, column);
+            }
             let mut by_output: Vec<Vec<f64>> =
                 (0..outputs).map(|output| scores[output..].iter().step_by(outputs).copied().collect()).collect();
             let mut tree_outputs = (0..outputs).cycle();
             for group in &self.groups {
-                look_up(&group.tables, &mut bins[first_table * stride..]);
+                let (inputs, table_columns) = bins.split_at_mut(first_table * stride);
+                for (table, column) in group.tables.iter().zip(table_columns.chunks_mut(stride)) {
+                    match (table.feature as usize).checked_sub(self.feature_count) {
+                        None => look_up(table, column),
+                        Some(encoding) => {
+                            let values = &inputs[(self.numbers.len() + encoding) * stride..][..count];
+                            column.iter_mut().zip(values).for_each(|(out, value)| *out = table.values[usize::from(*value)]);
+                        }
+                    }
+                }
                 for (tree, output) in group.trees.iter().zip(&mut tree_outputs) {
                     tree.add(simd_level, &bins, stride, &mut by_output[output]);
                 }

@@ -25,6 +25,8 @@ pub(super) struct SplitInputEncoder<'a> {
     single: bool,
     /// The inputs that follow the features.
     encodings: Vec<CategoryEncoding>,
+    /// Whether each input has categorical splits.
+    is_categorical: Vec<bool>,
 }
 
 impl<'a> SplitInputEncoder<'a> {
@@ -32,6 +34,10 @@ impl<'a> SplitInputEncoder<'a> {
     pub fn new(trees: &'a [DecisionTree], single_precision: bool, features: usize, encodings: &[CategoryEncoding]) -> Self {
         let encodings = encodings.to_vec();
         let mut rank_thresholds = vec![Vec::new(); features + encodings.len()];
+        let mut is_categorical = vec![false; rank_thresholds.len()];
+        for (input, categorical) in trees.iter().flat_map(|tree| tree.feature.iter().zip(&tree.categorical)) {
+            is_categorical[*input as usize] |= *categorical;
+        }
         let numeric_splits = |tree: &'a DecisionTree| {
             let splits = (0..tree.splits()).filter(|&i| !tree.categorical[i]);
             splits.map(|i| (tree.feature[i] as usize, tree.threshold[i]))
@@ -40,7 +46,7 @@ impl<'a> SplitInputEncoder<'a> {
         let mut needs_f64 = vec![false; rank_thresholds.len()];
         trees.iter().flat_map(numeric_splits).for_each(|(j, threshold)| needs_f64[j] |= !is_exact_f32(threshold));
         if !needs_f64.contains(&true) {
-            return Self { trees: Cow::Borrowed(trees), rank_thresholds, single: single_precision, encodings };
+            return Self { trees: Cow::Borrowed(trees), rank_thresholds, single: single_precision, encodings, is_categorical };
         }
         // Collect the distinct thresholds of those features, in ascending order.
         trees
@@ -62,7 +68,7 @@ impl<'a> SplitInputEncoder<'a> {
                 }
             }
         }
-        Self { trees: Cow::Owned(trees), rank_thresholds, single: single_precision, encodings }
+        Self { trees: Cow::Owned(trees), rank_thresholds, single: single_precision, encodings, is_categorical }
     }
 
     /// Returns the number of features and encodings.
@@ -89,7 +95,9 @@ impl<'a> SplitInputEncoder<'a> {
     ) {
         if let Some(index) = feature_index.checked_sub(schema.features.len()) {
             let values = self.encodings[index].look_up(shard, rows);
-            return out.zip(values).for_each(|(encoded, value)| *encoded = f32::from(value).to_bits());
+            let is_categorical = self.is_categorical[feature_index];
+            let convert = |value: u8| if is_categorical { u32::from(value) } else { f32::from(value).to_bits() };
+            return out.zip(values).for_each(|(encoded, value)| *encoded = convert(value));
         }
         let (feature, rank_thresholds) = (&schema.features[feature_index], &self.rank_thresholds[feature_index]);
         match (&shard.columns[feature_index], &feature.kind) {

@@ -3,8 +3,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::binned_tree::{BinnedTree, SplitRule};
+use super::CELLS_PER_FEATURE;
+use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule};
 use super::bins::{BinMappers, FeatureBins};
+use super::category_encoding::CategoryEncoding;
+use super::category_set::CategorySet;
+
+/// The splits on a column may list this many categories on average, in addition to the size of the column's table.
+const LISTED_CATEGORIES_PER_SPLIT: usize = 32;
 
 /// A binary decision tree.
 ///
@@ -18,9 +24,9 @@ pub struct DecisionTree {
     pub threshold: Vec<f64>,
     /// Whether missing values go left. For categorical splits, this applies to all rows without a category.
     pub missing_left: Vec<bool>,
-    /// The categories that go left, in ascending order. Empty for numeric splits.
+    /// The categories that go left or, for a split on an encoding, its values that do. Empty for numeric splits.
     #[serde(rename = "slots")]
-    pub left_categories: Vec<Vec<u32>>,
+    pub left_categories: Vec<CategorySet>,
     /// Whether the split is categorical.
     pub categorical: Vec<bool>,
     /// Left child.
@@ -39,9 +45,52 @@ pub struct DecisionTree {
     pub leaf_rows: Vec<u64>,
 }
 
+/// Returns the rule that a model stores for a split, and whether it swaps the children.
+///
+/// The rare categories of a feature with statistics go right, so that the split need not list them.
+fn orient_rule(split: &BinnedSplit, bins: &BinMappers) -> (SplitRule, bool) {
+    let missing_bin = bins.features[split.feature as usize].missing_bin();
+    match split.rule {
+        SplitRule::Categorical(set) if bins.has_statistics(split.feature) && split.rule.goes_left(missing_bin, missing_bin) => {
+            (SplitRule::Categorical(set.map(|word| !word)), true)
+        }
+        rule => (rule, false),
+    }
+}
+
+/// Returns the encodings of a model with these trees, each with its column.
+///
+/// The target statistics come first. A categorical column follows if its splits would list too many categories. They then
+/// store its bins, so that the size of a model never grows with the product of its splits and categories.
+pub(super) fn choose_encodings(trees: &[BinnedTree], bins: &BinMappers) -> (Vec<u32>, Vec<CategoryEncoding>) {
+    let statistics = bins.encodings.iter().map(|(column, table)| (*column, table.to_encoding(bins.source_feature(*column))));
+    let mut splits_by_column: Vec<Vec<&BinnedSplit>> = vec![Vec::new(); bins.features.len()];
+    for split in trees.iter().flat_map(|tree| &tree.splits).filter(|split| matches!(split.rule, SplitRule::Categorical(_))) {
+        splits_by_column[split.feature as usize].push(split);
+    }
+
+    let tables = (0..).zip(&bins.features).zip(splits_by_column).filter_map(|((column, feature), splits)| {
+        let FeatureBins::Categories { bins: category_bins, .. } = feature else { return None };
+        let missing_bin = feature.missing_bin();
+        let mut bin_sizes = [0_usize; CELLS_PER_FEATURE];
+        category_bins.iter().for_each(|bin| bin_sizes[usize::from(*bin)] += 1);
+        let count_listed = |split: &&BinnedSplit| -> usize {
+            let (rule, _) = orient_rule(split, bins);
+            (0..=missing_bin).filter(|bin| rule.goes_left(*bin, missing_bin)).map(|bin| bin_sizes[usize::from(bin)]).sum()
+        };
+        let listed: usize = splits.iter().map(count_listed).sum();
+        (listed > category_bins.len() + LISTED_CATEGORIES_PER_SPLIT * splits.len()).then(|| {
+            let values = category_bins.iter().copied().chain([missing_bin]).collect();
+            (column, CategoryEncoding { feature: bins.source_feature(column), values })
+        })
+    });
+    statistics.chain(tables).unzip()
+}
+
 impl DecisionTree {
-    /// Converts a binned tree, replacing bins with thresholds and categories.
-    pub fn new(binned: &BinnedTree, bins: &BinMappers) -> Self {
+    /// Converts a binned tree, replacing bins with thresholds and categories. `encoded_columns` has the column of each of
+    /// the model's encodings.
+    pub(super) fn new(binned: &BinnedTree, bins: &BinMappers, encoded_columns: &[u32]) -> Self {
         let split_indices = binned.node_splits();
         let mut tree = Self::default();
         // Compute how a parent refers to each node: by its split index, or by the complement of its leaf index.
@@ -59,50 +108,43 @@ impl DecisionTree {
         }
         // In a binned tree, the children of split `i` are the nodes `2 * i + 1` and `2 * i + 2`.
         for (i, split) in binned.splits.iter().enumerate() {
-            let column = &bins.features[split.feature as usize];
-            // The rare categories of a feature with statistics go right, so that the split need not list them.
-            let sends_rare_left =
-                bins.has_statistics(split.feature) && split.rule.goes_left(column.missing_bin(), column.missing_bin());
-            let (rule, left, right) = match split.rule {
-                SplitRule::Categorical(set) if sends_rare_left => {
-                    (SplitRule::Categorical(set.map(|word| !word)), 2 * i + 2, 2 * i + 1)
-                }
-                rule => (rule, 2 * i + 1, 2 * i + 2),
-            };
+            let (rule, is_swapped) = orient_rule(split, bins);
+            let (left, right) = if is_swapped { (2 * i + 2, 2 * i + 1) } else { (2 * i + 1, 2 * i + 2) };
             tree.left.push(child_ids[left]);
             tree.right.push(child_ids[right]);
             tree.gain.push(split.gain);
             tree.cover.push(binned.covers[split.node as usize]);
-            tree.push_rule(rule, column);
-            match (bins.encodings.keys().position(|column| *column == split.feature), split.rule) {
-                // The values of an encoding are its bins.
-                (Some(encoding), SplitRule::Threshold { bin, .. }) => {
-                    tree.feature.push((bins.source_feature_count() + encoding) as u32);
-                    tree.threshold[i] = f64::from(bin);
-                }
-                _ => tree.feature.push(bins.source_feature(split.feature)),
-            }
+            let encoding = encoded_columns.iter().position(|column| *column == split.feature);
+            let encoded_input = encoding.map(|encoding| (bins.source_feature_count() + encoding) as u32);
+            tree.feature.push(encoded_input.unwrap_or_else(|| bins.source_feature(split.feature)));
+            tree.push_rule(rule, &bins.features[split.feature as usize], encoding.is_some());
         }
         tree
     }
 
-    /// Appends the threshold or categories of a split, and its direction for missing values.
-    fn push_rule(&mut self, rule: SplitRule, feature: &FeatureBins) {
+    /// Appends the threshold or categories of a split, and its direction for missing values. The values of an encoding are
+    /// the bins themselves.
+    fn push_rule(&mut self, rule: SplitRule, feature: &FeatureBins, is_encoded: bool) {
         let missing_bin = feature.missing_bin();
-        self.missing_left.push(rule.goes_left(missing_bin, missing_bin));
-        let (mut threshold, mut left_categories) = (0.0, Vec::new());
-        match (feature, rule) {
+        let goes_left = |bin: u8| rule.goes_left(bin, missing_bin);
+        let threshold = match (feature, rule) {
+            (FeatureBins::Numeric { .. }, SplitRule::Threshold { bin, .. }) if is_encoded => f64::from(bin),
+            // A bin past the last edge sends every non-missing value left.
             (FeatureBins::Numeric { edges, .. }, SplitRule::Threshold { bin, .. }) => {
-                // A bin past the last edge sends every non-missing value left.
-                threshold = edges.get(usize::from(bin)).copied().unwrap_or(f64::from(f32::MAX));
+                edges.get(usize::from(bin)).copied().unwrap_or(f64::from(f32::MAX))
             }
-            (FeatureBins::Categories { bins, .. }, rule) => {
-                let left = (0..bins.len() as u32).filter(|&category| rule.goes_left(bins[category as usize], missing_bin));
-                left_categories = left.collect();
+            _ => 0.0,
+        };
+        let left_categories = match feature {
+            FeatureBins::Numeric { .. } => CategorySet::default(),
+            FeatureBins::Categories { .. } if is_encoded => {
+                CategorySet::from_bins((0..=missing_bin).filter(|bin| goes_left(*bin)))
             }
-            // The split search never produces a categorical rule for a numeric feature.
-            (FeatureBins::Numeric { .. }, SplitRule::Categorical(_)) => {}
-        }
+            FeatureBins::Categories { bins, .. } => {
+                CategorySet::Listed((0..bins.len() as u32).filter(|category| goes_left(bins[*category as usize])).collect())
+            }
+        };
+        self.missing_left.push(goes_left(missing_bin));
         self.threshold.push(threshold);
         self.left_categories.push(left_categories);
         self.categorical.push(!feature.is_numeric());

@@ -26,7 +26,7 @@ use crate::prediction_statistics::PredictionProfiler;
 #[serde(deny_unknown_fields)]
 struct Params {
     task: PredictionTask,
-    #[serde(default, deserialize_with = "crate::model::packed::unpack_model")]
+    #[serde(default)]
     model: Option<Model>,
     #[serde(default)]
     scores: Option<ScoreColumnNames>,

@@ -1,15 +1,9 @@
 //! Packed models in the parameters of a stage.
 //!
-//! A forest has millions of numbers. As JSON values, they take longer to send to the workers than to evaluate, so trees
-//! travel as one Base64 string of their binary encoding. Their gains and covers, which are half of it, arrive as zeros, so
-//! such a model can predict but not explain. Stored models do not use this form.
+//! Trees travel as one string ([`TreeModel::is_packed`]), which every reader of a model accepts. Their gains and covers,
+//! which are half of it, arrive as zeros, so such a model can predict but not explain. Stored models do not use this form.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sheaf_learn_core::program::{decode, encode};
+use serde::{Serialize, Serializer};
 use sheaf_trees::model::TreeModel;
 
 use super::Model;
@@ -19,51 +13,34 @@ pub struct PackedModel<'a>(pub &'a Model);
 
 impl Serialize for PackedModel<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
-            Model::Trees(model) => {
-                let mut model = TreeModel::clone(model);
-                for tree in &mut model.trees {
-                    tree.gain = Vec::new();
-                    tree.cover = Vec::new();
-                    tree.leaf_cover = Vec::new();
-                }
-                serializer.serialize_str(&STANDARD.encode(encode(&model)))
-            }
-            model => model.serialize(serializer),
+        let mut model = self.0.clone();
+        model.pack();
+        model.serialize(serializer)
+    }
+}
+
+impl Model {
+    /// Makes this copy serialize like a [`PackedModel`]. It is then of no other use.
+    pub fn pack(&mut self) {
+        match self {
+            Model::Trees(trees) => pack_trees(trees),
+            Model::Isolation(isolation) => pack_trees(&mut isolation.forest),
+            Model::Decided(wrapper) => wrapper.model.pack(),
+            Model::Transformed(wrapper) => wrapper.model.pack(),
+            Model::Conformal(wrapper) => wrapper.model.pack(),
+            Model::Forecast(wrapper) => wrapper.model.pack(),
+            Model::OneVsRest(classifiers) => classifiers.members.iter_mut().for_each(Model::pack),
+            Model::Ensemble(ensemble) => ensemble.members.iter_mut().for_each(|member| member.model.pack()),
+            _ => {}
         }
     }
 }
 
-/// Deserializes a [`PackedModel`], a plain model or null.
-pub(crate) fn unpack_model<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Model>, D::Error> {
-    deserializer.deserialize_any(ModelVisitor)
-}
-
-struct ModelVisitor;
-
-impl<'de> Visitor<'de> for ModelVisitor {
-    type Value = Option<Model>;
-
-    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a model")
-    }
-
-    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
-        Ok(None)
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-        let bytes = STANDARD.decode(text).map_err(E::custom)?;
-        let mut model: TreeModel = decode("model", &bytes).map_err(E::custom)?;
-        for tree in &mut model.trees {
-            tree.gain = vec![0.0; tree.splits()];
-            tree.cover = vec![0.0; tree.splits()];
-            tree.leaf_cover = vec![0.0; tree.leaves()];
-        }
-        Ok(Some(Model::Trees(model)))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
-        Model::deserialize(MapAccessDeserializer::new(map)).map(Some)
+fn pack_trees(model: &mut TreeModel) {
+    model.is_packed = true;
+    for tree in &mut model.trees {
+        tree.gain = Vec::new();
+        tree.cover = Vec::new();
+        tree.leaf_cover = Vec::new();
     }
 }

@@ -282,7 +282,15 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
     // Fold the sigmoid coefficient and the averaging of a random forest into the leaf values.
     let factor = if is_average { sigmoid_coefficient / rounds as f64 } else { sigmoid_coefficient };
     let trees = blocks.iter().map(|block| block.build_tree(factor, &categories)).collect::<Result<Vec<_>, _>>()?;
-    let model = TreeModel { task, link, base: vec![0.0; outputs], trees, single_precision: false, encodings: Vec::new() };
+    let model = TreeModel {
+        task,
+        link,
+        base: vec![0.0; outputs],
+        trees,
+        single_precision: false,
+        encodings: Vec::new(),
+        is_packed: false,
+    };
     let library = match header.0.get("version") {
         Some(version) => format!("LightGBM (format {version})"),
         None => "LightGBM".to_owned(),

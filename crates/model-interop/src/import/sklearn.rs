@@ -145,7 +145,18 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
                 column.steps.push(PreprocessingStep::Scale(AffineScaling::CAST_TO_F32));
             }
             let trees = build_trees(&trees, check_output_count(base.len())?, &mut budget)?;
-            (Model::Trees(TreeModel { task, link, base, trees, single_precision: false, encodings: Vec::new() }), Vec::new())
+            (
+                Model::Trees(TreeModel {
+                    task,
+                    link,
+                    base,
+                    trees,
+                    single_precision: false,
+                    encodings: Vec::new(),
+                    is_packed: false,
+                }),
+                Vec::new(),
+            )
         }
         ModelSpec::Xgboost { text, missing } => {
             // JSON has no infinity, which XGBoost allows as `missing`.

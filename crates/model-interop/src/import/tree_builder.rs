@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use sheaf_trees::category_set::CategorySet;
 use sheaf_trees::tree::DecisionTree;
 
 use super::ImportError;
@@ -86,7 +87,7 @@ pub fn build_tree(
                 tree.feature.push(split.feature);
                 tree.threshold.push(threshold);
                 tree.categorical.push(category_indices.is_some());
-                tree.left_categories.push(category_indices.unwrap_or_default());
+                tree.left_categories.push(CategorySet::Listed(category_indices.unwrap_or_default()));
                 tree.missing_left.push(split.missing_left);
                 tree.gain.push(clamp_statistic(split.gain));
                 tree.cover.push(clamp_statistic(split.cover));

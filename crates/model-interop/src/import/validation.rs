@@ -52,7 +52,7 @@ pub fn check_trees(model: &TreeModel, columns: &[ImportedFeature]) -> Result<(),
                 Some(column) if column.is_categorical() != *categorical => {
                     return corrupt(format!("has a split that does not match the type of column `{}`", column.input));
                 }
-                Some(column) if !are_valid_category_indices(category_indices, column) => {
+                Some(column) if !are_valid_category_indices(&category_indices.to_vec(), column) => {
                     return corrupt(format!("has an invalid set of categories of column `{}`", column.input));
                 }
                 Some(_) => {}

@@ -364,7 +364,8 @@ impl XgboostFile {
             Ok((output, nodes.build_tree(factor, category_sets, &categories, missing_code)?))
         });
         let trees = tree_builder::interleave_outputs(trees.collect::<Result<_, ImportError>>()?, outputs)?;
-        let model = Model::Trees(TreeModel { task, link, base, trees, single_precision: true, encodings: Vec::new() });
+        let model =
+            Model::Trees(TreeModel { task, link, base, trees, single_precision: true, encodings: Vec::new(), is_packed: false });
         Ok(ParsedModel { library, inputs, features: columns, model, classes: Vec::new(), warnings })
     }
 }

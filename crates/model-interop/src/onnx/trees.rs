@@ -14,7 +14,9 @@
 use std::collections::BTreeMap;
 
 use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
+use sheaf_trees::CELLS_PER_FEATURE;
 use sheaf_trees::bins::is_exact_f32;
+use sheaf_trees::category_set::CategorySet;
 use sheaf_trees::isolation::model::IsolationModel;
 use sheaf_trees::model::TreeModel;
 use sheaf_trees::tree::DecisionTree;
@@ -24,7 +26,7 @@ use super::proto::{AttributeProto, element};
 use super::{ExportError, OnnxExport, ScoreKind};
 
 /// The distinct sets of categories that go left, by feature. Each set maps to its index among that feature's sets.
-type CategorySets<'a> = BTreeMap<u32, BTreeMap<&'a [u32], usize>>;
+type CategorySets<'a> = BTreeMap<u32, BTreeMap<&'a CategorySet, usize>>;
 
 /// The distinct thresholds of each numeric feature, in ascending order.
 type Thresholds = BTreeMap<u32, Vec<f64>>;
@@ -202,7 +204,9 @@ fn add_derived_columns(
     for (&feature, entries) in sets {
         let category_count = match schema.features.get(feature as usize).map(|feature| &feature.kind) {
             Some(FeatureKind::Categorical { names }) => names.len(),
-            _ => 0,
+            Some(_) => 0,
+            // The categories of an encoding are its values.
+            None => CELLS_PER_FEATURE,
         };
         column_blocks.push(add_category_set_columns(graph, &features_f32, feature as usize, category_count, entries));
         derived_offsets.insert(feature, column_count);
@@ -229,12 +233,13 @@ fn add_category_set_columns(
     features: &TensorName,
     feature: usize,
     category_count: usize,
-    feature_sets: &BTreeMap<&[u32], usize>,
+    feature_sets: &BTreeMap<&CategorySet, usize>,
 ) -> TensorName {
     // `goes_right[category][set]` is the side of a category in a split on that set.
     let mut goes_right = vec![vec![true; feature_sets.len()]; category_count];
     for (set, &set_index) in feature_sets {
-        set.iter()
+        set.to_vec()
+            .iter()
             .filter(|&&category| (category as usize) < category_count)
             .for_each(|&category| goes_right[category as usize][set_index] = false);
     }
@@ -297,7 +302,7 @@ impl EnsembleArrays {
             let feature = tree.feature[i];
             // A split compares a category set's derived column, the feature's rank column, or the feature itself.
             let (column, threshold) = match tree.categorical[i] {
-                true => (derived_offsets[&feature] + sets[&feature][tree.left_categories[i].as_slice()], 0.5),
+                true => (derived_offsets[&feature] + sets[&feature][&tree.left_categories[i]], 0.5),
                 false => match self.thresholds.get(&feature) {
                     Some(values) if tree.threshold[i] < f32::MAX.into() => {
                         (derived_offsets[&feature], values.partition_point(|&t| t < tree.threshold[i]) as f32)

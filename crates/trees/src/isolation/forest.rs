@@ -158,6 +158,7 @@ impl IsolationForest {
             trees: trees(),
             single_precision: false,
             encodings: Vec::new(),
+            is_packed: false,
         })
     }
 

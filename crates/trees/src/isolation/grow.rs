@@ -17,6 +17,7 @@ use sheaf_numeric::math;
 use sheaf_numeric::philox::{RandomStream, uniform};
 
 use super::sampling::{NO_CATEGORY, SampledRow};
+use crate::category_set::CategorySet;
 use crate::tree::DecisionTree;
 
 /// The index of the split threshold in a node's random stream. This index and the next two count down from the maximum,
@@ -156,7 +157,7 @@ impl IsolationTreeBuilder<'_> {
         tree.feature.push(split.feature);
         tree.threshold.push(f64::from(threshold));
         tree.missing_left.push(split.missing_left);
-        tree.left_categories.push(categories);
+        tree.left_categories.push(CategorySet::Listed(categories));
         tree.categorical.push(categorical);
         tree.left.push(0);
         tree.right.push(0);
@@ -326,7 +327,7 @@ mod tests {
                 tree.leaf_rows.iter().all(|&n| n > 0) && !tree.feature.contains(&2),
                 "a constant feature must not be split on"
             );
-            assert!(tree.left_categories.iter().zip(&tree.categorical).all(|(s, c)| *c != s.is_empty()));
+            assert!(tree.left_categories.iter().zip(&tree.categorical).all(|(s, c)| *c != s.to_vec().is_empty()));
             assert_eq!(grow(tree_params(&schema), tree_index, &rows), tree);
         }
         assert_ne!(grow(tree_params(&schema), 0, &rows), grow(tree_params(&schema), 1, &rows));

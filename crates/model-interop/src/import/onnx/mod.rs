@@ -304,6 +304,7 @@ impl SymbolicScores {
                 trees: trees.to_vec(),
                 single_precision: single,
                 encodings: Vec::new(),
+                is_packed: false,
             }),
             ModelParameters::Linear { intercepts, coefficients } => match (task, self.link, &coefficients[..]) {
                 (PredictionTask::Regression, LinkFunction::Identity, [weights])
