@@ -47,7 +47,8 @@ pub struct GradientScale {
     pub l2: f64,
     /// The gain that a split must exceed, divided by the depth of its node.
     pub min_gain_per_level: f64,
-    /// The Hessian of a typical row, if extreme weights inflate the mean. Row counts are then also estimated from it.
+    /// The Hessian that counts as one row, if uneven weights make the mean too large. Row counts are then also estimated
+    /// from it.
     pub row_hessian: Option<f64>,
 }
 

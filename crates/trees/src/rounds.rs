@@ -13,7 +13,7 @@ use super::best_first_lookahead::LookaheadWidth;
 use super::binned_tree::BinnedTree;
 use super::boosting::{BoostingState, RoundLosses, TreeBoosting, best_iteration};
 use super::feature_partitions::SplitContext;
-use super::gradient_pair::GradientScale;
+use super::gradient_pair::{GradientScale, MAX_QUANTIZED};
 use super::histogram::Histogram;
 use super::partial::{GradientStatistics, LeafSum};
 
@@ -83,6 +83,7 @@ impl TreeBoosting {
         let noise_penalty = self.settings.noise_penalty * (self.schema.count_inputs() as f64 / FULL_PENALTY_FEATURES).min(1.0);
         let rows = state.statistics.as_ref().map_or(1, |stats| stats.rows) as f64;
         let inflation = state.statistics.as_ref().map_or(1.0, |stats| stats.compute_weight_inflation());
+        let accepts_light_rows = self.accepts_light_rows(state);
         let scale = |(output, max): (usize, &[f32; 2])| {
             let is_absent_class = gradient_stats.max_abs.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
             let [gradient, hessian] = if is_absent_class { [0.0; 2] } else { max.map(f64::from) };
@@ -90,16 +91,30 @@ impl TreeBoosting {
             // the remainder is assumed to be noise.
             let squares = gradient_stats.dispersion_sums[output][0].value();
             let unexplained = state.initial_squares.get(output).map_or(1.0, |initial| (squares / initial).min(1.0));
+            let typical_hessian = (inflation > 1.0).then(|| gradient_stats.dispersion_sums[output][1].value() / rows / inflation);
+            let smallest_hessian = (accepts_light_rows && hessian > 0.0).then(|| hessian / f64::from(MAX_QUANTIZED));
             GradientScale {
                 gradient,
                 hessian,
                 dispersion: gradient_stats.dispersion(output),
                 l2: penalties.get(output).copied().unwrap_or(0.0),
                 min_gain_per_level: noise_penalty * unexplained * gradient_stats.dispersion(output),
-                row_hessian: (inflation > 1.0).then(|| gradient_stats.dispersion_sums[output][1].value() / rows / inflation),
+                row_hessian: smallest_hessian.or(typical_hessian),
             }
         };
         gradient_stats.max_abs.iter().enumerate().map(scale).collect()
+    }
+
+    /// Returns whether the weights are uneven, and no limit asks for more than one row.
+    ///
+    /// Any positive weight meets such limits. An estimate from the mean weight would count a few light rows as none.
+    fn accepts_light_rows(&self, state: &BoostingState) -> bool {
+        let (Some(stats), Some(init)) = (&state.statistics, &state.init) else { return false };
+        let limits = &self.settings.regularization;
+        let has_class_weights =
+            init.class_weight.as_ref().is_some_and(|factors| factors.iter().any(|factor| *factor != factors[0]));
+        let needs_one_row = limits.min_samples_leaf == 1 && limits.min_data_per_group == 1 && limits.cat_smooth <= 1.0;
+        needs_one_row && (stats.weight_histogram.is_uneven() || has_class_weights)
     }
 
     /// Returns the part of each output's L2 penalty that depends on the data.

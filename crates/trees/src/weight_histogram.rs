@@ -32,6 +32,11 @@ impl WeightHistogram {
         }
     }
 
+    /// Returns whether the weights have several binary exponents. Otherwise, each is more than half of any mean of them.
+    pub fn is_uneven(&self) -> bool {
+        self.0.len() > 1
+    }
+
     /// Returns the factor by which extreme weights inflate `total`, the sum of all weights. It is 1 if there are none.
     pub fn compute_inflation(&self, total: f64) -> f64 {
         let rows: u64 = self.0.values().sum();
