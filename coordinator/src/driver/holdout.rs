@@ -88,35 +88,38 @@ impl HoldoutEvaluator {
         metrics: &[String],
     ) -> Result<Vec<HoldoutResult>, ExecutionError> {
         let scoring_pipeline = pipeline.clone().for_scoring();
+        let stores_models = self.job.evaluate.needs_holdout() || self.job.stacks() || self.job.has_baseline_trial();
         let mut out = Vec::new();
         for learners in learners.chunks(penalty_grid::max_models_per_pass(&pipeline.schema)) {
-            let fitted = self.train(runner, pipeline, learners).await?;
-            // Custom metrics that read scores are tied to one model, so such models are evaluated one at a time.
-            for fitted in fitted.chunks(if data.custom_metrics.reads_scores() { 1 } else { learners.len() }) {
-                let models = fitted.iter().map(|fitted| fitted.model.clone()).collect();
-                for (fitted, case_metrics) in
-                    fitted.iter().zip(self.evaluate(runner, data, &scoring_pipeline, models, metrics).await?)
-                {
-                    let documents = &runner.driver.context.documents;
-                    let model = if self.job.evaluate.needs_holdout() || self.job.stacks() || self.job.has_baseline_trial() {
-                        Some(documents.put(&(&scoring_pipeline, &fitted.model)).await?)
-                    } else {
-                        None
-                    };
-                    // With pruning enabled, under the parameter's current or former name, a model that did not converge
-                    // was pruned.
-                    let may_prune = [trial_pruning::NAME, trial_pruning::OLDER_NAME]
-                        .iter()
-                        .any(|name| learners[0].params.contains_key(*name));
-                    let was_pruned = !fitted.converged && may_prune;
-                    let mut warnings = fitted.warnings.clone();
+            // With pruning enabled, under the parameter's current or former name, a model that did not converge was pruned.
+            let may_prune =
+                [trial_pruning::NAME, trial_pruning::OLDER_NAME].iter().any(|name| learners[0].params.contains_key(*name));
+            let mut results = Vec::new();
+            let mut models = Vec::new();
+            for FitResult { model, iterations, converged, warnings, .. } in self.train(runner, pipeline, learners).await? {
+                let mut result =
+                    HoldoutResult { iterations, was_pruned: !converged && may_prune, warnings, ..HoldoutResult::default() };
+                if stores_models {
+                    result.model = Some(runner.driver.context.documents.put(&(&scoring_pipeline, &model)).await?);
+                }
+                results.push(result);
+                models.push(model);
+            }
+
+            // Evaluation consumes the models, so that concurrent trials do not keep theirs while they wait for it. Custom
+            // metrics that read scores are tied to one model, so such models are evaluated one at a time.
+            for group in results.chunks_mut(if data.custom_metrics.reads_scores() { 1 } else { learners.len() }) {
+                let group_models = models.drain(..group.len()).collect();
+                let group_metrics = self.evaluate(runner, data, &scoring_pipeline, group_models, metrics).await?;
+                for (result, case_metrics) in group.iter_mut().zip(group_metrics) {
                     if case_metrics.rows == 0 {
-                        warnings
-                            .push("no rows are held out, so the metrics are undefined; use fewer folds or more rows".to_owned());
+                        let warning = "no rows are held out, so the metrics are undefined; use fewer folds or more rows";
+                        result.warnings.push(warning.to_owned());
                     }
-                    out.push(HoldoutResult { iterations: fitted.iterations, was_pruned, metrics: case_metrics, warnings, model });
+                    result.metrics = case_metrics;
                 }
             }
+            out.append(&mut results);
         }
         Ok(out)
     }

@@ -2,27 +2,42 @@
 //!
 //! The error of any such combination follows from the Gram matrix of the models' residuals, so one pass per fold suffices
 //! and no out-of-fold prediction is stored. For classifiers, the squared error is the Brier score.
+//!
+//! The workers read the models from the store, so the coordinator never holds the candidates.
 
+use std::ops::Range;
+use std::sync::OnceLock;
+
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::{SharedBlobStore, missing_store_error};
 use sheaf_learn_core::kernels::feature_rows::add_scaled;
-use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
+use sheaf_learn_core::model_kind::{ModelScorer, check_shape};
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
-use crate::model::ensemble::{EnsembleModel, EnsembleScorer};
+use crate::model::Model;
+use crate::model::ensemble::EnsembleScorer;
 use crate::optimizer::dot;
 use crate::summation::check_finite;
 
-/// The name of the program that computes [`ResidualProducts`]. Its parameters are an [`EnsembleModel`].
+/// The name of the program that computes [`ResidualProducts`]. Its parameters are a [`StackingSpec`].
 pub const NAME: &str = "residual_products";
 
 /// A member with a smaller weight is not worth training and serving.
 const MIN_WEIGHT: f64 = 0.01;
 const BATCH_ROWS: usize = 1024;
+
+/// The models to combine.
+#[derive(Serialize, Deserialize)]
+pub struct StackingSpec {
+    /// The hash of each model's document, which holds its pipeline and then the model, and the feature columns that it reads.
+    pub candidates: Vec<(String, Range<usize>)>,
+}
 
 /// The weighted products of the residuals of each pair of models, summed over the validation rows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -77,11 +92,53 @@ impl ResidualProducts {
     }
 }
 
+/// The scorer of a model that is read from the store when its blobs are loaded.
+struct StoredScorer {
+    document: String,
+    schema: EncodedSchema,
+    simd: SimdLevel,
+    loaded: OnceLock<Box<dyn ModelScorer>>,
+}
+
+impl StoredScorer {
+    fn scorer(&self) -> &dyn ModelScorer {
+        self.loaded.get().expect("blobs are loaded before scoring").as_ref()
+    }
+}
+
+impl ModelScorer for StoredScorer {
+    fn load_blobs(&self, store: Option<&SharedBlobStore>) -> Result<(), LearnError> {
+        if self.loaded.get().is_none() {
+            let document = store.ok_or_else(missing_store_error)?.read_model_part(&self.document)?;
+            let (_, model): (IgnoredAny, Model) = serde_json::from_slice((*document).as_ref())
+                .map_err(|error| LearnError::Storage(format!("read document {}: {error}", self.document)))?;
+            check_shape(model.task().info().is_stackable && !model.kind().uses_python())?;
+            model.check(&self.schema)?;
+            self.loaded.get_or_init(|| model.kind().create_scorer(self.simd, &self.schema));
+        }
+        self.scorer().load_blobs(store)
+    }
+
+    fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+        self.scorer().predict(shard, rows)
+    }
+
+    fn link(&self, _: &mut [f64]) {}
+
+    fn error_unit(&self, shard: &EncodedShard, row: usize) -> f64 {
+        self.scorer().error_unit(shard, row)
+    }
+}
+
 struct ResidualPass(EnsembleScorer);
 
 impl SinglePass for ResidualPass {
     type Partial = ResidualProducts;
     type Output = ResidualProducts;
+
+    fn scorers(&self) -> Vec<&dyn ModelScorer> {
+        vec![&self.0]
+    }
 
     fn compute_partial(&self, shard: &EncodedShard) -> Option<ResidualProducts> {
         let (range, target, mut total) =
@@ -113,9 +170,15 @@ impl SinglePass for ResidualPass {
 
 /// Builds the program.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let ensemble: EnsembleModel = parse_params(spec)?;
-    ensemble.check(&spec.schema)?;
-    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(ResidualPass(EnsembleScorer::new(&ensemble, simd, &spec.schema))))))
+    let StackingSpec { candidates } = parse_params(spec)?;
+    let mut scorers = EnsembleScorer(Vec::new());
+    for (document, columns) in candidates {
+        let features = spec.schema.features.get(columns.clone());
+        let features = features.ok_or_else(|| LearnError::param(NAME, "a required column is missing from the rows"))?;
+        let schema = EncodedSchema { features: features.to_vec(), classes: spec.schema.classes.clone() };
+        scorers.0.push((1.0, columns, Box::new(StoredScorer { document, schema, simd, loaded: OnceLock::new() })));
+    }
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(ResidualPass(scorers)))))
 }
 
 #[cfg(test)]

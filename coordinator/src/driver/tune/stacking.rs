@@ -1,5 +1,6 @@
 //! Stacking: combines the best trials of a search, with weights that are fitted on their out-of-fold predictions.
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_dataflow::pipeline::FeaturePipeline;
@@ -7,7 +8,7 @@ use sheaf_errors::ExecutionError;
 use sheaf_learn::model::Model;
 use sheaf_learn::model::ensemble::{EnsembleMember, EnsembleModel};
 use sheaf_learn::search::SearchCandidate;
-use sheaf_learn::stacking::{self, ResidualProducts};
+use sheaf_learn::stacking::{self, ResidualProducts, StackingSpec};
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_registry::job_result::{EnsembleResult, EnsembleWeight, TrialState};
 
@@ -51,6 +52,26 @@ async fn load_fold(
     Ok(combine(members, fitted))
 }
 
+/// Computes the residual products of the candidates on one fold. Only the workers load their models.
+async fn compute_products(
+    context: &TrialContext<'_>,
+    runner: &mut StageRunner<'_>,
+    candidates: &[StackedTrial],
+    fold: u32,
+) -> Result<ResidualProducts, ExecutionError> {
+    let documents: Vec<String> = candidates.iter().map(|candidate| candidate.folds.models[fold as usize].clone()).collect();
+    let mut pipelines = Vec::new();
+    for document in &documents {
+        let (pipeline, _): (FeaturePipeline, IgnoredAny) = context.driver.context.documents.get(document).await?;
+        pipelines.push(pipeline);
+    }
+
+    let (pipeline, columns) = FeaturePipeline::concatenate(&pipelines);
+    let encoding = HoldoutEvaluator::new(context.job, fold).encoding(&pipeline);
+    let spec = StackingSpec { candidates: documents.into_iter().zip(columns).collect() };
+    runner.compute(build_fit_request("stack", stacking::NAME, encoding, json!(spec))).await
+}
+
 /// Returns the best completed trial of each learner, and then the best of the others, in the order of their numbers.
 fn choose_candidates(leaderboard: &Leaderboard<'_>, tuning: &TuningOutcome) -> Vec<StackedTrial> {
     let completed: Vec<_> = tuning.summary.trials.iter().filter(|trial| trial.state == TrialState::Done).collect();
@@ -76,9 +97,7 @@ pub(super) async fn run(
     let (job, candidates, mut products) = (context.job, choose_candidates(leaderboard, tuning), ResidualProducts::default());
     let fold_count = job.folds().unwrap_or(1);
     for fold in 0..fold_count {
-        let (pipeline, ensemble) = load_fold(context, &candidates, fold).await?;
-        let encoding = HoldoutEvaluator::new(job, fold).encoding(&pipeline);
-        products.merge(runner.compute(build_fit_request("stack", stacking::NAME, encoding, json!(ensemble))).await?);
+        products.merge(compute_products(context, runner, &candidates, fold).await?);
     }
     let mut members = Vec::new();
     for (index, weight) in products.choose_weights() {

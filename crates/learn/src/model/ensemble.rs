@@ -5,6 +5,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_errors::LearnError;
+use sheaf_learn_core::blob::SharedBlobStore;
 use sheaf_learn_core::kernels::feature_rows::add_scaled;
 use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
 use sheaf_learn_core::model_table::ModelTable;
@@ -41,7 +42,7 @@ pub struct EnsembleModel {
 }
 
 /// The weight, the columns and the scorer of each member.
-pub(crate) struct EnsembleScorer(Vec<(f64, Range<usize>, Box<dyn ModelScorer>)>);
+pub(crate) struct EnsembleScorer(pub Vec<(f64, Range<usize>, Box<dyn ModelScorer>)>);
 
 impl EnsembleScorer {
     pub fn new(ensemble: &EnsembleModel, simd: SimdLevel, schema: &EncodedSchema) -> Self {
@@ -61,6 +62,10 @@ impl EnsembleScorer {
 }
 
 impl ModelScorer for EnsembleScorer {
+    fn load_blobs(&self, store: Option<&SharedBlobStore>) -> Result<(), LearnError> {
+        self.0.iter().try_for_each(|(_, _, scorer)| scorer.load_blobs(store))
+    }
+
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let (mut sums, mut total) = (Vec::new(), 0.0);
         for (predictions, (weight, ..)) in self.predict_members(shard, rows).zip(&self.0) {
