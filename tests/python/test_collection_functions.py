@@ -1,5 +1,6 @@
 """Lambdas, JSON functions and Spark's aggregates in the default dialect, compared with DuckDB on two cluster shapes."""
 
+import itertools
 import json
 import random
 
@@ -46,6 +47,133 @@ QUERIES = [
         ],
     ),
 ]
+
+# For each higher-order function, a number that it computes from the list `a` or the map `m`, and DuckDB's equivalent.
+# `x`, `y` and `z` are the names of variables, and `t` is a term within the lambda. It occurs once, because the optimizer
+# does not inline a column that is read twice.
+HIGHER_ORDER = [
+    ("array_max(transform({a}, {x} -> {x} * 2 + {t}))", "list_max([{x} * 2 + {t} for {x} in {a}])"),
+    ("size(filter({a}, {x} -> ({x} + {t}) % 3 > 0))", "len(list_filter({a}, lambda {x}: ({x} + {t}) % 3 > 0))"),
+    ("exists({a}, {x} -> ({x} + {t}) % 3 = 0)", "list_bool_or([({x} + {t}) % 3 = 0 for {x} in {a}])"),
+    ("forall({a}, {x} -> ({x} + {t}) % 4 > 0)", "list_bool_and([({x} + {t}) % 4 > 0 for {x} in {a}])"),
+    ("aggregate({a}, k, ({y}, {x}) -> {y} + {x} * {t})", "k + list_sum([{x} * {t} for {x} in {a}])"),
+    ("reduce({a}, k, ({y}, {x}) -> {y} + {x}, {x} -> {x} + {t})", "[{x} + {t} for {x} in [k + list_sum({a})]][1]"),
+    ("array_max(zip_with({a}, {a}, ({x}, {y}) -> {x} * {y} + {t}))", "list_max([{x} * {x} + {t} for {x} in {a}])"),
+    (
+        "element_at(array_sort({a}, ({y}, {z}) -> CAST(({y} - {z}) * ({u} % 2 * 2 - 1) AS INT)), 1)",
+        "CASE WHEN {u} % 2 = 1 THEN list_min({a}) ELSE list_max({a}) END",
+    ),
+    (
+        "size(map_keys(map_filter(m, ({y}, {x}) -> ({x} + {t}) % 3 > 0)))",
+        "len(list_filter(map_values(m), lambda {x}: ({x} + {t}) % 3 > 0))",
+    ),
+    (
+        "array_max(map_keys(transform_keys(m, ({x}, {y}) -> {x} + 100 * {t})))",
+        "list_max([{x} + 100 * {t} for {x} in map_keys(m)])",
+    ),
+    (
+        "array_max(map_values(transform_values(m, ({y}, {x}) -> {x} + {t})))",
+        "list_max([{x} + {t} for {x} in map_values(m)])",
+    ),
+    (
+        "array_max(map_values(map_zip_with(m, m, ({z}, {x}, {y}) -> {x} * {y} + {t})))",
+        "list_max([{x} * {x} + {t} for {x} in map_values(m)])",
+    ),
+]
+ONLY_IN_DEFAULT_DIALECT = [
+    ("array_max(array_transform({a}, {x} -> [{x}, 1][1] + {t}))", "list_max([{x} + {t} for {x} in {a}])"),
+    ("array_length(array_filter({a}, {x} -> {x} > {t} % 9))", "len(list_filter({a}, lambda {x}: {x} > {t} % 9))"),
+    ("any_match({a}, {x} -> {x} < {t} % 9)", "list_bool_or([{x} < {t} % 9 for {x} in {a}])"),
+    (
+        "array_first({a}, {x} -> {x} > {t} % 5 OR {x} = array_max({a}))",
+        "list_filter({a}, lambda {x}: {x} > {t} % 5 OR {x} = list_max({a}))[1]",
+    ),
+]
+
+
+def write_call(function, side, values, names, term):
+    """`u` is the term for a comparator, which has no single element that the term could read."""
+    x, y, z = names
+    text = function[side].format(a=values, x=x, y=y, z=z, t=term(x), u=term("k"))
+    return f"CAST({text} AS BIGINT)"
+
+
+def write_pairs(pairs, placement, side):
+    """Returns a query with a column for each pair, in which the first lambda reads the result of the second."""
+    # DuckDB's variables differ from each other and from the column `x`.
+    outer_names = "pqr" if side else "xyz"
+    inner_names = "uvw" if side or placement == "nested" else "xyz"
+    inner_items, outer_items = [], []
+    for index, (outer, inner) in enumerate(pairs):
+
+        def write_inner(variable, inner=inner):
+            return write_call(inner, side, "a", inner_names, lambda _: variable if placement == "nested" else "k")
+
+        inner_items.append(f"{write_inner('k')} AS v{index}")
+        term = write_inner if placement in ("nested", "shadowed") else lambda _, index=index: f"v{index}"
+        outer_items.append(write_call(outer, side, "b", outer_names, term))
+
+    source = f"SELECT id, k, x, b, m, {', '.join(inner_items)} FROM t"
+    columns = ", ".join(f"{item} AS c{index}" for index, item in enumerate(outer_items))
+    total = " + ".join(outer_items)
+    return {
+        "nested": f"SELECT id, {columns} FROM t",
+        "shadowed": f"SELECT id, {columns} FROM t",
+        "subquery": f"SELECT id, {columns} FROM ({source}) AS s",
+        "cte": f"WITH s AS ({source}), u AS (SELECT * FROM s) SELECT id, {columns} FROM u",
+        "filter": f"SELECT id FROM ({source}) AS s WHERE ({total}) % 2 = 0",
+        "window": f"SELECT id, rank() OVER (ORDER BY {total}) FROM ({source}) AS s",
+        "aggregate": f"SELECT k, sum({total}) FROM ({source}) AS s GROUP BY k",
+    }[placement]
+
+
+class LambdaPairs(Case):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        generator = random.Random(7)
+        lists = [[generator.sample(range(12), generator.randint(1, 4)) for _ in range(16)] for _ in range(3)]
+        entries = [[(key, generator.randrange(12)) for key in keys] for keys in lists[2]]
+        numbers = {name: [generator.randrange(5) for _ in range(16)] for name in "kx"}
+        maps = pa.array(entries, pa.map_(pa.int64(), pa.int64()))
+        rows = pa.table({"id": range(16), **numbers, "a": lists[0], "b": lists[1], "m": maps})
+        pq.write_table(rows, cls.folder / "t.parquet")
+        cls.peer = cls.enterClassContext(duckdb.connect())
+        cls.peer.register("t", rows)
+        cls.cluster = cls.enterClassContext(start_cluster(cls.folder, 1, 1, "512MiB"))
+
+    def compare(self, sql, peer_sql, dialect):
+        if dialect == "default":
+            sql = sql.replace("element_at(array_sort(", "spark_element_at(spark_array_sort(")
+        found = self.cluster.query(sql, "--table=t=t.parquet", f"--dialect={dialect}")
+        rows = zip(*(column.to_pylist() for column in found.columns), strict=True)
+        self.assertEqual(sorted(rows), sorted(self.peer.sql(peer_sql).fetchall()))
+
+    def compare_pairs(self, placements, size, count=None):
+        """Runs all pairs, or the first `count` in a random order, in queries of `size` pairs."""
+        generator = random.Random(8)
+        for dialect, placement in itertools.product(["default", "spark"], placements):
+            functions = HIGHER_ORDER + ONLY_IN_DEFAULT_DIALECT * (dialect == "default")
+            pairs = generator.sample(list(itertools.product(functions, functions)), len(functions) ** 2)[:count]
+            for start in range(0, len(pairs), size):
+                sql, peer_sql = (write_pairs(pairs[start : start + size], placement, side) for side in (0, 1))
+                with self.subTest(dialect=dialect, placement=placement, start=start):
+                    self.compare(sql, peer_sql, dialect)
+
+    def test_every_pair_across_a_subquery_and_nested(self):
+        self.compare_pairs(["subquery", "nested"], size=48)
+
+    def test_some_pairs_in_other_places(self):
+        self.compare_pairs(["cte", "shadowed", "filter", "window", "aggregate"], size=6, count=6)
+
+    def test_every_pair_in_other_places_in_full_tier(self):
+        self.compare_pairs(["cte", "shadowed", "filter", "window", "aggregate"], size=8)
+
+    def test_a_lambda_in_a_join_condition_reads_both_sides(self):
+        join = "SELECT l.id, r.id FROM t AS l JOIN t AS r ON "
+        for dialect in ["default", "spark"]:
+            peer_sql = join + "list_max(l.a) + l.k > r.id"
+            self.compare(join + "exists(l.a, v -> v + l.k > r.id)", peer_sql, dialect)
 
 
 def make_row(generator, number):

@@ -1,6 +1,7 @@
 """SQL text in PySpark programs: the dialect's recorded cases, session statements, error codes and warnings."""
 
 import contextlib
+import io
 import random
 import warnings
 from pathlib import Path
@@ -166,6 +167,19 @@ class Messages(SessionCase):
         self.spark.range(1).write.save("narrow", "delta")
         with self.assertRaisesRegex(errors.AnalysisException, "set the option mergeSchema"):
             self.spark.range(1).toDF("other").write.save("narrow", "delta", "append")
+
+    def test_a_lambda_reads_the_result_of_an_earlier_lambda(self):
+        rows = self.spark.createDataFrame([([1, 2, 3], [10, 20, 30])], "f array<int>, g array<int>")
+        rows = rows.withColumn("top", F.array_max(F.transform("f", lambda x: x * 2)))
+        rows = rows.select(F.transform("g", lambda x: x + F.col("top")).alias("shifted"))
+        rows.write.parquet("shifted")
+        with contextlib.redirect_stdout(io.StringIO()) as shown:
+            rows.show()
+
+        # The answer of Spark 4.3.
+        self.assertIn("[16, 26, 36]", shown.getvalue())
+        self.assertEqual(rows.collect()[0][0], [16, 26, 36])
+        self.assertEqual(self.spark.read.parquet("shifted").collect()[0][0], [16, 26, 36])
 
     def test_a_name_that_looks_generated_is_kept(self):
         with self.assertRaisesRegex(errors.AnalysisException, "table_202601"):

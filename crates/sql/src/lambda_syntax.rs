@@ -3,11 +3,17 @@
 //! sqlparser's generic dialect has no lambdas, and its dialects that do reserve the column name `lambda`. The arrow is therefore
 //! parsed as a custom operator with the body in parentheses, and turned into a lambda afterwards.
 
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Ident, LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value,
 };
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use crate::syntax_nodes::function_call;
+use crate::walk::visit_expressions;
 
 const ARROW: &str = "->";
 
@@ -125,7 +131,14 @@ pub(crate) fn restore(expr: &mut Expr) {
         name => parameter(name).map(OneOrManyWithParens::One),
     };
     if let Some(params) = params {
-        let body = std::mem::replace(body, Box::new(Expr::value(Value::Null)));
+        let mut body = std::mem::replace(body, Box::new(Expr::value(Value::Null)));
+        // DataFusion plans `[x]` without the variables in scope, and would read a column of that name (unreported).
+        let ControlFlow::Continue(()) = visit_expressions::<Infallible>(body.as_mut(), |part| {
+            if let Expr::Array(array) = part {
+                *part = function_call("make_array", std::mem::take(&mut array.elem));
+            }
+            ControlFlow::Continue(())
+        });
         *expr = Expr::Lambda(LambdaFunction { params, body, syntax: LambdaSyntax::Arrow });
     }
 }

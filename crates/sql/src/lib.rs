@@ -53,6 +53,7 @@ pub mod spill_file;
 mod spill_space;
 pub mod sql;
 pub mod store_assignment;
+mod syntax_nodes;
 pub mod traversal;
 pub mod unary;
 pub mod value_size;

@@ -8,8 +8,10 @@ use arrow::compute::kernels::cast_utils::string_to_timestamp_nanos;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CaseWhen, CastKind, DataType, DateTimeField, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
-    Ident, NullTreatment, ObjectName, ObjectNamePart, Value, WindowFrameBound, WindowSpec, WindowType,
+    NullTreatment, ObjectNamePart, Value, WindowFrameBound, WindowSpec, WindowType,
 };
+
+use crate::syntax_nodes::function_call;
 
 /// Date part functions of other dialects, each with its `date_part` field.
 const DATE_PART_FUNCTIONS: &[(&str, &str)] = &[
@@ -194,21 +196,4 @@ fn unit_literal(expr: &Expr) -> Expr {
 
 fn string_literal(value: &str) -> Expr {
     Expr::Value(Value::SingleQuotedString(value.to_owned()).into())
-}
-
-pub(super) fn function_call(name: &str, args: Vec<Expr>) -> Expr {
-    let mut call = Function {
-        name: ObjectName::from(vec![Ident::new(name)]),
-        uses_odbc_syntax: false,
-        parameters: FunctionArguments::None,
-        args: FunctionArguments::None,
-        filter: None,
-        null_treatment: None,
-        over: None,
-        within_group: Vec::new(),
-    };
-    let args = args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
-    let list = datafusion::sql::sqlparser::ast::FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
-    call.args = FunctionArguments::List(list);
-    Expr::Function(call)
 }

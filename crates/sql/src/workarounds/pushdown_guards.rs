@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | projection pushdown | sort-merge joins with a filter | it narrows both sides but leaves the old column indices in the filter, which gives wrong or missing rows (apache/datafusion#24414, fixed in 56) |
 //! | projection pushdown | projections that compute values above a filter or a limit | it computes them for the dropped rows too, where they may fail |
+//! | projection pushdown | nested loop joins with a lambda in their filter | it moves parts of the body below the join, away from their variables |
 //! | filter pushdown | operators whose input has duplicate column names, as after a self-join | it resolves columns by name, and compares a column with itself |
 
 use std::collections::HashSet;
@@ -17,10 +18,11 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::LambdaExpr;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::filter::FilterExec;
-use datafusion::physical_plan::joins::SortMergeJoinExec;
+use datafusion::physical_plan::joins::{NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{
@@ -47,15 +49,17 @@ struct GuardedPushdownRule {
 /// Wraps a pushdown rule in its guard. Other rules are returned unchanged.
 pub(crate) fn guard_pushdown(rule: Rule) -> Rule {
     let should_hide: fn(&dyn ExecutionPlan) -> bool = match rule.name() {
-        PROJECTION_PUSHDOWN_RULE => |node| is_filtered_sort_merge_join(node) || may_compute_dropped_rows(node),
+        PROJECTION_PUSHDOWN_RULE => |node| has_fragile_join_filter(node) || may_compute_dropped_rows(node),
         name if name.starts_with(FILTER_PUSHDOWN_PREFIX) => has_duplicate_input_names,
         _ => return rule,
     };
     Arc::new(GuardedPushdownRule { rule, should_hide })
 }
 
-fn is_filtered_sort_merge_join(node: &dyn ExecutionPlan) -> bool {
+fn has_fragile_join_filter(node: &dyn ExecutionPlan) -> bool {
+    let loop_filter = node.downcast_ref::<NestedLoopJoinExec>().and_then(NestedLoopJoinExec::filter);
     node.downcast_ref::<SortMergeJoinExec>().is_some_and(|join| join.filter().is_some())
+        || loop_filter.is_some_and(|filter| filter.expression().exists(|expr| Ok(expr.is::<LambdaExpr>())).unwrap_or(true))
 }
 
 /// Returns whether a node computes values, and could be moved below a limit, or below a filter whose columns it keeps.

@@ -5,10 +5,10 @@ use datafusion::sql::sqlparser::ast::{
     TableFactor, TableWithJoins, Value,
 };
 
-use super::super::dialect_aliases::function_call;
 use crate::column_references::reads_columns;
 use crate::relations::join_groups::{cross_join, parenthesize};
 use crate::relations::series::{function_name, positional_arguments};
+use crate::syntax_nodes::function_call;
 
 /// Returns the `unnest` that a call of a table function stands for, if any.
 pub(in crate::sql) fn as_unnest(table: &TableFactor) -> Option<TableFactor> {
