@@ -127,7 +127,7 @@ fn trace_column(node: &PlanRef, column: usize) -> Option<(usize, usize)> {
         return filter.projection().is_none().then_some((0, column));
     }
     if let Some(aggregate) = node.downcast_ref::<AggregateExec>() {
-        let groups = Some(aggregate.group_expr()).filter(|groups| groups.is_single() && aggregate.limit_options().is_none())?;
+        let groups = Some(aggregate.group_expr()).filter(|groups| groups.is_single())?;
         return Some((0, column_index(&groups.expr().get(column)?.0)?));
     }
     let join = node.downcast_ref::<HashJoinExec>().filter(|join| !join.contains_projection())?;

@@ -44,8 +44,9 @@ pub use top_rows::{TopRowsExec, TopRowsSpec};
 /// The name of the DataFusion rule that chooses between a broadcast join and a partitioned join.
 pub const JOIN_SELECTION_RULE: &str = "join_selection";
 
-/// The name of the sort pushdown rule. It is removed because its hint does not reach the scans.
-const SORT_PUSHDOWN_RULE: &str = "PushdownSort";
+/// DataFusion's rules that are removed. The hint of the first does not reach the scans. The others put a limit into an
+/// aggregation, which then repeats NaN, panics or fails (unreported).
+const REMOVED_RULES: [&str; 3] = ["PushdownSort", "LimitAggregation", "LimitedDistinctAggregation"];
 
 /// Physical optimizer rules, in the order in which they are applied.
 pub type PhysicalRules = Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>>;
@@ -55,7 +56,7 @@ pub type PhysicalRules = Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>>;
 pub fn rules() -> PhysicalRules {
     let mut rules: PhysicalRules =
         PhysicalOptimizer::new().rules.into_iter().map(guard_pushdown).map(with_property_resets).collect();
-    rules.retain(|rule| rule.name() != SORT_PUSHDOWN_RULE);
+    rules.retain(|rule| !REMOVED_RULES.contains(&rule.name()));
     rules.insert(position_after_join_selection(&rules), Arc::new(SequentialUnionRule));
     rules.insert(position_after_join_selection(&rules), Arc::new(DeclareRequirementsRule));
     rules.insert(rules.iter().take_while(|rule| rule.name() != ENSURE_REQUIREMENTS_RULE).count(), Arc::new(TopRowsRule));
@@ -84,5 +85,6 @@ mod tests {
         ] {
             assert!(rules().iter().any(|rule| rule.name() == name), "{name}");
         }
+        assert!(REMOVED_RULES.iter().all(|name| PhysicalOptimizer::new().rules.iter().any(|rule| rule.name() == *name)));
     }
 }

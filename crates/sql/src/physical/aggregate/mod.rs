@@ -54,7 +54,7 @@ const MAX_VIEW_COLUMNS: usize = 16;
 
 /// Returns a replacement for an aggregation, unless DataFusion's operator needs little memory for it.
 pub(super) fn substitute_aggregate(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-    let Some(original) = node.downcast_ref::<AggregateExec>().filter(|node| node.limit_options().is_none()) else {
+    let Some(original) = node.downcast_ref::<AggregateExec>() else {
         return Ok(None);
     };
     let key_count = original.group_expr().num_group_exprs();
