@@ -47,6 +47,29 @@ class SqlScripts(Case):
         for sql in SUBQUERIES:
             self.assert_matches(sql, sql.replace("first_value", "first"))
 
+    def test_distinct_and_aggregates_with_a_limit(self):
+        floats = "(SELECT CASE WHEN x > 5 THEN CAST('NaN' AS DOUBLE) ELSE x END AS f, k FROM t) AS s"
+        for sql in [
+            f"SELECT count(*) FROM (SELECT DISTINCT f FROM {floats} ORDER BY f LIMIT 100) AS u",
+            f"SELECT DISTINCT f FROM {floats} WHERE f IS NOT NULL ORDER BY f LIMIT 2",
+            f"SELECT k FROM {floats} GROUP BY k ORDER BY min(f) DESC, k NULLS LAST LIMIT 2",
+        ]:
+            self.assert_matches(sql, sql)
+        sql = "SELECT DISTINCT k, sum(x) OVER (PARTITION BY k) FROM t LIMIT 10"
+        self.assert_matches(sql, sql)
+
+    def test_lag_and_lead_take_any_default(self):
+        calls = ["lag(x, 1, x)", "lead(x, 2, id * 10)", "lag(x, -1, k)", "lag(x, 0, id)", "lag(x, 9, -id)"]
+        items = [f"{call} OVER w" for call in calls]
+        items += [f"{call} IGNORE NULLS OVER w" for call in ["lag(x, 1, id)", "lead(x, 2, k + 1)"]]
+        columns = ", ".join(f"{item} AS c{index}" for index, item in enumerate(items))
+        sql = f"SELECT id, {columns} FROM t WINDOW w AS (PARTITION BY k ORDER BY id)"
+        self.assert_matches(sql, sql.replace(") IGNORE NULLS", " IGNORE NULLS)"))
+        sql = "SELECT id, sum(x) - lag(sum(x), 1, sum(x)) OVER (ORDER BY id) FROM t GROUP BY id"
+        self.assert_matches(sql, sql)
+        with self.assertRaisesRegex(AssertionError, "`lag` needs a constant number, but has `.*k`"):
+            self.query("SELECT lag(x, k) OVER (ORDER BY id) FROM t", "default")
+
     def test_subqueries_on_both_sides_of_a_full_join(self):
         join = "SELECT a.id, b.x FROM t a FULL JOIN t b ON a.k = b.id AND "
         subqueries = "a.id > (SELECT avg(id) FROM t) AND EXISTS (SELECT 1 FROM t c WHERE c.k = b.id + 1)"

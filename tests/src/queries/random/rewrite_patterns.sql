@@ -45,7 +45,7 @@ SELECT id, percent_rank() OVER w AS c0, cume_dist() OVER w AS c1,
 ntile([1|3|7|200]) OVER (@partition ORDER BY @sort, id) AS c2 FROM a WINDOW w AS (@partition ORDER BY @sort)
 
 -- Different kinds of functions in one window operator.
-SELECT id, [lag|lead](@value[|, 0|, 2|, 50| IGNORE NULLS]) OVER w AS c0, [lag|lead](n, 1, -7) OVER w AS c1,
+SELECT id, [lag|lead](@value[|, 0|, 2|, 50| IGNORE NULLS]) OVER w AS c0, [lag|lead](n, 1, [-7|k|n + e]) OVER w AS c1,
 row_number() OVER w AS c2, @aggregate OVER w AS c3, [@aggregate|@quantile] OVER w AS c4 FROM a
 WINDOW w AS (@partition ORDER BY @sort, id ROWS BETWEEN [UNBOUNDED|3] PRECEDING AND [1 PRECEDING|CURRENT ROW|2 FOLLOWING])
 
@@ -66,6 +66,13 @@ SELECT @key AS c0, @distinct AS c1, [@distinct|@quantile] AS c2, @aggregate AS c
 SELECT @distinct AS c0, [@distinct|@quantile] AS c1, @aggregate AS c2 FROM a [||GROUP BY ROLLUP (g, k)]
 
 SELECT @quantile AS c0, [@quantile|@aggregate] AS c1 FROM a [|GROUP BY @key|GROUP BY g, hot]
+
+-- DISTINCT and aggregations with a limit.
+SELECT DISTINCT [f + 1|f + 1|n|s] AS c0 FROM a #ordered ORDER BY c0 [|DESC|NULLS FIRST] LIMIT [1|2|100]
+
+SELECT [min|max]([f + 1|f + 1|n|s]) AS c0 FROM a GROUP BY @key #ordered ORDER BY c0 [|DESC] LIMIT [1|2|100]
+
+SELECT DISTINCT k, @aggregate OVER (PARTITION BY k) AS c0 FROM a LIMIT 900
 
 -- Aggregates that share a state, and string keys straight from a scan.
 SELECT sum(v) AS c0, avg(v) @filter AS c1, stddev(v) AS c2, var_pop(v) AS c3, count(v) AS c4, [sum|avg](f) AS c5

@@ -6,7 +6,8 @@
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::{Expr, ExprSchemable, Operator, lit};
+use datafusion::functions::math::expr_fn::round;
+use datafusion::logical_expr::{Expr, ExprSchemable, Operator, cast, lit};
 
 use super::intervals::is_comparison;
 use crate::number_literals::MAX_DIGITS;
@@ -64,6 +65,22 @@ pub(super) fn rewrite_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transf
             }
         });
         Ok(Transformed::new_transformed(expr, has_changed))
+    })
+}
+
+/// Scales both sides of a quotient of decimals and literals to whole numbers, which doubles hold exactly. The result is then
+/// the double that is nearest to the true quotient: `3.30 / 1.1` is 3, and not 2.9999999999999996.
+pub(super) fn rewrite_quotients(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    expr.transform_up(|expr| {
+        let Expr::BinaryExpr(binary) = &expr else { return Ok(Transformed::no(expr)) };
+        if binary.op != Operator::Divide || !expr.get_type(schema).is_ok_and(|data_type| data_type.is_floating()) {
+            return Ok(Transformed::no(expr));
+        }
+        // The sum of the two sides has the larger of their scales, if both are exact.
+        let sum = rewrite_arithmetic(binary.left.as_ref().clone() + binary.right.as_ref().clone(), schema)?.data;
+        let Ok(DataType::Decimal128(_, scale @ 1..=15)) = sum.get_type(schema) else { return Ok(Transformed::no(expr)) };
+        let factor = 10_i64.pow(scale.unsigned_abs().into()) as f64;
+        expr.map_children(|side| Ok(Transformed::yes(round(vec![cast(side, DataType::Float64) * lit(factor)]))))
     })
 }
 

@@ -18,6 +18,7 @@ pub(crate) mod subqueries;
 mod tie_breaking;
 mod timestamps;
 mod volatile;
+mod window_arguments;
 mod windows;
 
 use datafusion::common::config::ConfigOptions;
@@ -74,6 +75,7 @@ pub(super) fn apply(
 /// Rewrites a plan so that comparisons, arithmetic and subqueries follow standard SQL semantics. This may duplicate
 /// subqueries.
 pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
+    let plan = plan.transform_up_with_subqueries_dyn(window_arguments::rewrite).map_err(|e| to_job_error(&e, path))?.data;
     let plan = plan.transform_up_with_subqueries_dyn(float_keys::rewrite_keys).map_err(|e| to_job_error(&e, path))?.data;
     let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
         let node =
@@ -112,7 +114,9 @@ pub(super) fn use_exact_decimals(plan: LogicalPlan, path: &str) -> Result<Logica
         if matches!(node, LogicalPlan::Values(_)) {
             return Ok(Transformed::no(node));
         }
-        let node = rewrite_node_expressions(node, decimals::rewrite_arithmetic)?;
+        let node = rewrite_node_expressions(node, |expr, schema| {
+            decimals::rewrite_arithmetic(expr, schema)?.transform_data(|expr| decimals::rewrite_quotients(expr, schema))
+        })?;
         has_changed |= node.transformed;
         match node.data {
             node if !has_changed => Ok(Transformed::no(node)),
