@@ -194,7 +194,7 @@ async fn validate_request(
     }
     let pinned_models = PinnedModels { existing_model: spec.existing, warm_start_model: spec.warm_start_model };
     let ValidatedRequest { data_fingerprint, mut estimate, existing_model: existing, warm_start_model, scoring_fingerprint } =
-        validate(context, &request, pinned_models, now_ns).await?;
+        validate(context, &mut request, pinned_models, now_ns).await?;
     let python_device = user_code::authorize_request(context, &request, existing.as_ref(), warm_start_model.as_ref()).await?;
     let workers = list_workers(context).await.map_err(|status| ExecutionError::internal(status.message()))?;
     estimate.workers = workers.len() as u32;

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::checks;
 use sheaf_dataflow::pipeline::{ColumnUse, PipelineFitter};
+use sheaf_dataflow::plan::column_case::respell_columns;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::plan::preparation::{self, PreparationSummary};
 use sheaf_dataflow::table_change::expand_replace_where;
@@ -75,7 +76,7 @@ pub struct ValidatedRequest {
 }
 
 /// Models that were resolved for an earlier attempt of the job. A retry uses the same versions.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct PinnedModels {
     /// The existing model.
     pub existing_model: Option<ExistingModelJob>,
@@ -142,9 +143,10 @@ fn create_empty_schema() -> SchemaRef {
 }
 
 /// Validates a job request. Errors carry their paths in the job file. Models in `pinned` are not resolved again.
+/// The job's column names may be respelled.
 pub async fn validate(
     context: &CoordinatorContext,
-    request: &JobRequest,
+    request: &mut JobRequest,
     pinned: PinnedModels,
     now_ns: i64,
 ) -> Result<ValidatedRequest, ExecutionError> {
@@ -152,7 +154,8 @@ pub async fn validate(
         JobRequest::Run { job } => {
             let sources =
                 ValidationSources { execution: &context.execution, registry: &context.registry, documents: &context.documents };
-            let plan = plan_with_pinned_models(&sources, job, pinned, now_ns).await?;
+            let plan = plan_in_any_case(&sources, job, pinned, now_ns).await?;
+            let job: &Job = job;
             if let Some(dataset_plan) = plan.dataset_plan {
                 let job: &Job = plan.existing_model.as_ref().map_or(job, |existing| &existing.job);
                 context.plans.insert(plan.planned_job.as_deref().unwrap_or(job).clone(), dataset_plan);
@@ -188,7 +191,7 @@ pub async fn plan_job(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) -
 
     let schemas = ExtractScope::temporary(&sources.registry.json_store().base, Some(0));
     let execution = &sources.execution.with_extracts(&schemas);
-    let plan = plan_with_pinned_models(&ValidationSources { execution, ..*sources }, &job, PinnedModels::default(), now_ns).await;
+    let plan = plan_in_any_case(&ValidationSources { execution, ..*sources }, &mut job, PinnedModels::default(), now_ns).await;
     schemas.remove(&execution.stores).await;
     let mut plan = plan?;
     if !schemas.list().await.is_empty() {
@@ -196,6 +199,26 @@ pub async fn plan_job(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) -
         plan.warnings.push("the sizes do not include database tables, which are read when the job runs".to_owned());
     }
     Ok(plan)
+}
+
+/// Plans a job. If it has errors, gives its column names the case that they have in the data, and plans it again.
+async fn plan_in_any_case(
+    sources: &ValidationSources<'_>,
+    job: &mut Job,
+    pinned: PinnedModels,
+    now_ns: i64,
+) -> Result<ValidatedJobPlan, ExecutionError> {
+    let error = match Box::pin(plan_with_pinned_models(sources, job, pinned.clone(), now_ns)).await {
+        Err(error) if !error.errors.is_empty() && !job.changes_table() => error,
+        outcome => return outcome,
+    };
+    let existing = match &job.model {
+        Some(reference) => Some(Box::pin(existing_model::resolve(sources, job, reference)).await?),
+        None => None,
+    };
+    let written = Box::new(job.clone());
+    respell_columns(job, existing.as_ref().map(|existing| &existing.job), sources.execution, now_ns).await?;
+    if *job == *written { Err(error) } else { Box::pin(plan_with_pinned_models(sources, job, pinned, now_ns)).await }
 }
 
 /// Plans the job according to its kind (existing model, warm start or plain training), and then checks its outputs.

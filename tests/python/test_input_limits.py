@@ -204,8 +204,8 @@ class BundledColumns(Case):
         self.assertIn("BundleExec: 271 columns as 3", plan)
 
     def test_an_unknown_column_gets_a_suggestion_from_a_bundle(self):
-        done = self.sheaf("sql - --table t=t.parquet --workers 1", (2,), b"SELECT * FROM t ORDER BY C150")
-        self.assertIn("names are case-sensitive: `c150`", done.stderr.decode())
+        done = self.sheaf("sql - --table t=t.parquet --workers 1", (2,), b"SELECT * FROM t ORDER BY c150x")
+        self.assertIn("did you mean `c150`", done.stderr.decode())
 
     def test_models_do_not_depend_on_bundles(self):
         others = [field.name for field in self.t.schema if field.type not in (pa.int16(), pa.float64())]

@@ -13,6 +13,7 @@ use sheaf_dataset::query::{QueryProgress, QueryRequest, QueryRunner};
 use sheaf_errors::ExitReason;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_table_spec::column_names::respell;
 use sheaf_table_spec::{CsvOptions, ExcelOptions, TableFormat, TableSpec, quote_identifier, quote_literal};
 use tokio::sync::watch;
 
@@ -255,13 +256,13 @@ impl InspectedTable {
             _ => None,
         };
         let is_guess = target_flag.is_none() && reply.is_none();
-        let Some(name) = target_flag.or(reply).or_else(|| guess.map(str::to_owned)) else {
+        let Some(mut name) = target_flag.or(reply).or_else(|| guess.map(str::to_owned)) else {
             return Err(CommandError::usage(format!(
                 "could not guess the target column; specify it with --target, one of: {}",
                 names.join(", ")
             )));
         };
-        if !names.contains(&name.as_str()) {
+        if !respell(&mut name, names.iter().copied(), "--target").map_err(sheaf_errors::ExecutionError::from)? {
             return Err(CommandError::usage(format!(
                 "{} has no column `{name}`; available columns: {}",
                 self.summary.path,

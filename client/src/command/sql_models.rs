@@ -15,6 +15,7 @@ use sheaf_proto::v1::run_query_response::Part;
 use sheaf_registry::job_result::{JobResult, PerSplit};
 use sheaf_registry::models::ModelRecord;
 use sheaf_requests::job_request::JobRequest;
+use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{SqlDialect, SqlQuery, TableSpec};
 
@@ -152,7 +153,9 @@ impl ModelStatement {
         let (schema, _) = collect_rows(client.clone(), to_request(format!("SELECT * FROM {TRAINING_VIEW} LIMIT 0"))).await?;
         let mut classes = Vec::new();
         // The job reports a label column that does not exist.
-        if let Some(field) = creation.class_column().and_then(|name| schema.field_with_name(name).ok()) {
+        let names = schema.fields().iter().map(|field| field.name().as_str());
+        let label = creation.class_column().and_then(|name| match_column(name, names, "").ok()?);
+        if let Some(field) = label.and_then(|name| schema.field_with_name(name).ok()) {
             let label = SqlDialect::Sheaf.quote(field.name());
             let sql = format!("SELECT DISTINCT {label} FROM {TRAINING_VIEW} WHERE {label} IS NOT NULL ORDER BY 1 LIMIT 3");
             let is_text = FeatureType::from_arrow(field.data_type()) == Some(FeatureType::Text);

@@ -46,7 +46,7 @@ pub(super) async fn run(
         Some(input) => input,
         None => {
             let pinned = PinnedModels { existing_model: existing.cloned(), warm_start_model: driver.warm_start_model.clone() };
-            let validated = Box::pin(validate(&driver.context, request, pinned, driver.now_ns)).await?;
+            let validated = Box::pin(validate(&driver.context, &mut request.clone(), pinned, driver.now_ns)).await?;
             let input = ExtractedInput {
                 extracts: scope.list().await,
                 data_fingerprint: validated.data_fingerprint,

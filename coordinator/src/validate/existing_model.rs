@@ -76,7 +76,11 @@ pub async fn plan_with_existing_model(
 }
 
 /// Looks up the model in the registry, and merges the job with the settings in the model's record.
-async fn resolve(sources: &ValidationSources<'_>, job: &Job, reference: &str) -> Result<ExistingModelJob, ExecutionError> {
+pub(super) async fn resolve(
+    sources: &ValidationSources<'_>,
+    job: &Job,
+    reference: &str,
+) -> Result<ExistingModelJob, ExecutionError> {
     match sources.registry.resolve(reference).await {
         Ok(record) => match check_prediction_details(job, &record) {
             None => {

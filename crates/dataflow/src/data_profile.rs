@@ -34,6 +34,7 @@ use sheaf_statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler, Pr
 use sheaf_statistics::target_association::TargetAssociationOutput;
 use sheaf_storage::error::DataError;
 use sheaf_table_spec::JobSql;
+use sheaf_table_spec::column_names::respell;
 
 use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::FeatureType;
@@ -133,7 +134,9 @@ impl DataProfiler<'_> {
     /// # Errors
     /// Returns an error if the rows cannot be read or the target column does not exist.
     pub async fn compute_profile(&self, options: &DataProfileOptions) -> Result<DataProfileReport, DataError> {
-        let (rows, schema, row_hashes) = self.count_rows(options).await?;
+        let mut options = options.clone();
+        let (rows, schema, row_hashes) = self.count_rows(&mut options).await?;
+        let options = &options;
         let typed_columns: Vec<(String, FeatureType)> = schema
             .fields()
             .iter()
@@ -191,9 +194,13 @@ impl DataProfiler<'_> {
         nested_columns::expand(self.runner.prepared_rows(self.job.expand_sql()?.sql(), self.now_ns, None).await?)
     }
 
-    /// Returns the number of rows, their schema, and their hashes if duplicates are requested.
-    async fn count_rows(&self, options: &DataProfileOptions) -> Result<(u64, SchemaRef, RowHashes), DataError> {
+    /// Returns the number of rows, their schema, and their hashes if duplicates are requested. The columns of `options` get
+    /// the spelling of that schema.
+    async fn count_rows(&self, options: &mut DataProfileOptions) -> Result<(u64, SchemaRef, RowHashes), DataError> {
         let mut reader = self.read_rows().await?;
+        for name in [&mut options.target, &mut options.weight, &mut options.time].into_iter().flatten() {
+            respell(name, reader.schema.fields().iter().map(|field| field.name().as_str()), "profile")?;
+        }
         let schema = Arc::clone(&reader.schema);
         let target_index = options.target.as_ref().and_then(|target| schema.index_of(target).ok());
         let other_columns: Vec<usize> = (0..schema.fields().len()).filter(|index| Some(*index) != target_index).collect();

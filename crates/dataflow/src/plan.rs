@@ -4,6 +4,7 @@
 //! All files are listed, pinned (fixed at their current version) and opened, and the query is planned and validated,
 //! before any row is read. An invalid job therefore fails immediately instead of partway through a run.
 
+pub mod column_case;
 mod distributed_query;
 mod in_place;
 mod libsvm;

@@ -79,8 +79,6 @@ async fn errors_name_the_problem_and_the_fix() {
     let error = query_error("SELECT amonut FROM t").await;
     assert_eq!(error.message, "column `amonut` not found");
     assert!(error.hint.unwrap().contains("amount"));
-    let error = query_error("SELECT Amount FROM t").await;
-    assert_eq!(error.hint.unwrap(), "names are case-sensitive: `amount`");
     let error = query_error("SELECT * FROM u").await;
     assert_eq!((error.message.as_str(), error.hint.as_deref()), ("table `u` not found", Some("known tables: t")));
     for (sql, text) in [

@@ -61,16 +61,18 @@ impl SqlPartitionFilter {
         predicate::check(&condition.encode(), "")?;
         let [index, table] = [FILE_INDEX_COLUMN, self.table.as_str()].map(|name| condition.dialect().quote(name));
         let probe = condition.enclose(&format!("SELECT CAST({index} AS BIGINT) FROM {table} WHERE (\n"), "\n)");
-        run_probe(&self.stores, &self.table, partitions, &probe, &self.params, self.now_ns).await.map_err(|error| {
-            let ErrorKind::UnknownColumn(name) = &error.kind else { return JobError { path: String::new(), ..error } };
-            let names: Vec<&str> = partitions.schema_ref().fields().iter().map(|field| field.name().as_str()).collect();
-            JobError::at(
-                "",
-                format!("`{}` must select whole partitions, but `{name}` is not a partition column", condition.text()),
-            )
-            .hint(format!("the table is partitioned by [{}]; to replace other rows, use MERGE", names.join(", ")))
-            .with_kind(error.kind.clone())
-        })
+        run_probe(&self.stores, &self.table, partitions, &probe, &self.params, self.now_ns, /* is_pruning */ false).await.map_err(
+            |error| {
+                let ErrorKind::UnknownColumn(name) = &error.kind else { return JobError { path: String::new(), ..error } };
+                let names: Vec<&str> = partitions.schema_ref().fields().iter().map(|field| field.name().as_str()).collect();
+                JobError::at(
+                    "",
+                    format!("`{}` must select whole partitions, but `{name}` is not a partition column", condition.text()),
+                )
+                .hint(format!("the table is partitioned by [{}]; to replace other rows, use MERGE", names.join(", ")))
+                .with_kind(error.kind.clone())
+            },
+        )
     }
 
     async fn select_read(&self, partitions: &RecordBatch, query: &SqlQuery, views: &[SqlView]) -> BTreeSet<u64> {
@@ -87,7 +89,17 @@ impl SqlPartitionFilter {
             let mut candidates = all.clone();
             for probe in mention.probes {
                 // A predicate that needs another column, or that fails, excludes nothing.
-                if let Ok(matching) = run_probe(&self.stores, &self.table, partitions, &probe, &self.params, self.now_ns).await {
+                if let Ok(matching) = run_probe(
+                    &self.stores,
+                    &self.table,
+                    partitions,
+                    &probe,
+                    &self.params,
+                    self.now_ns,
+                    /* is_pruning */ true,
+                )
+                .await
+                {
                     candidates.retain(|index| matching.contains(index));
                 }
             }
@@ -105,10 +117,14 @@ pub(crate) async fn run_probe(
     probe: &SqlQuery,
     params: &BTreeMap<String, JobParam>,
     now_ns: i64,
+    is_pruning: bool,
 ) -> Result<BTreeSet<u64>, JobError> {
     let to_job_error = |error: DataFusionError| JobError::at("", sql::message(&error));
     let tables = [to_indexed_table(name, partitions).map_err(to_job_error)?];
     let session = create_session(stores, now_ns);
+    if is_pruning {
+        sql::require_exact_names(&session);
+    }
     let query = sql::plan_without_bundles(&session, &tables, &[], probe, params, now_ns, "").await?;
     let plan = session.state().create_physical_plan(&query.plan).await.map_err(to_job_error)?;
 

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The parameter that holds the seed of `uuid()` in a statement that stores rows.
+pub const UUID_SEED: &str = "__uuid_seed";
+
 /// The value of a job parameter, with the type inferred from the job file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

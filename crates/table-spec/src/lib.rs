@@ -4,6 +4,7 @@
 //! File readers and the SQL planner depend on these definitions, and not on the rest of a job. The crate is pure: it does
 //! not access data, files or clocks.
 
+pub mod column_names;
 mod column_roles;
 pub mod csv;
 pub mod duration;
@@ -38,7 +39,7 @@ pub use column_roles::ColumnRoles;
 pub use csv::{CsvOptions, DateOrder};
 pub use excel::ExcelOptions;
 pub use format::TableFormat;
-pub use job_param::JobParam;
+pub use job_param::{JobParam, UUID_SEED};
 pub use job_sql::{JobSql, PREPARED};
 pub use scoring::{LabelUse, ScoringInput, TrainingTable};
 pub use sql_dialect::{SqlDialect, quote_identifier, quote_literal};

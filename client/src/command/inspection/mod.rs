@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sheaf_coordinator::catalog::{reads_catalog, resolve_inputs};
+use sheaf_dataflow::plan::column_case::respell_columns;
 use sheaf_errors::ExecutionError;
 use sheaf_formats::database::scope::ExtractScope;
 use sheaf_job::Job;
@@ -19,7 +20,7 @@ use sheaf_registry::models::ModelRegistry;
 use sheaf_score::sql_models::{open_model_source, pin_job_models};
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_storage::documents::{DocumentStore, join};
-use sheaf_table_spec::TableSpec;
+use sheaf_table_spec::{ColumnRoles, TableSpec};
 
 pub use self::process::run_task;
 use super::compare::ComparisonRequest;
@@ -87,11 +88,14 @@ impl InspectionRequest {
     }
 
     /// Runs the inspection in this process.
-    pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, InspectionError> {
+    pub async fn run(mut self, context: &InspectionContext<'_>) -> Result<InspectionReport, InspectionError> {
         let row_limit = if let Self::Preview(request) = &self { request.database_row_limit() } else { None };
         let extracts =
             context.store_and_scratch.map(|(_, scratch)| ExtractScope::temporary(&scratch.to_string_lossy(), row_limit));
         let context = &InspectionContext { execution: ExecutionContext { extracts, ..context.execution.clone() }, ..*context };
+        if let Some(job) = self.unpinned_job().filter(|job| job.columns != ColumnRoles::default() || job.split.is_some()) {
+            respell_columns(job, None, &context.execution, setup::now_ns()).await?;
+        }
         match self {
             Self::Preview(request) => Box::pin(request.run(context)).await,
             Self::Profile(request) => Ok(Box::pin(request.run(context)).await?),

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
 use sheaf_errors::JobError;
 use sheaf_errors::suggest::suggest_name;
+use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::feature_type::FeatureType;
 
 /// The contents of a column between two steps.
@@ -163,6 +164,16 @@ impl FeatureSchema {
         JobError::at(path, format!("column `{name}` not found")).hint(suggest_name(name, available, "available columns:"))
     }
 
+    /// Returns the name of the column that has this one, if only apart from its case.
+    ///
+    /// # Errors
+    /// Fails if there is no such column, or several.
+    pub fn find_spelling(&self, path: &str, name: &str) -> Result<&str, JobError> {
+        // A removed column keeps its name, so that no other takes its place.
+        let spelling = match_column(name, self.cols.iter().map(|c| c.name.as_str()), path)?;
+        spelling.filter(|name| self.get(name).is_some()).ok_or_else(|| self.unknown_column_error(path, spelling.unwrap_or(name)))
+    }
+
     /// Resolves patterns to column names.
     ///
     /// Wildcards match the features that satisfy `accept`, which `expected` describes for error messages. An exact name
@@ -191,7 +202,10 @@ impl FeatureSchema {
                     selected.extend(matches);
                 }
                 _ if is_exact_name => selected.push(pattern.clone()),
-                _ => errors.push(self.unknown_column_error(&pattern_path, pattern)),
+                _ => match self.find_spelling(&pattern_path, pattern) {
+                    Ok(name) => selected.push(name.to_owned()),
+                    Err(error) => errors.push(error),
+                },
             }
         }
         // Remove duplicates, retaining the first occurrence of each name.
@@ -213,6 +227,11 @@ impl FeatureSchema {
 
     /// Removes the columns that match `-excluded` from the selection.
     fn apply_exclusion(&self, path: &str, excluded: &str, selected: &mut Vec<String>, errors: &mut Vec<JobError>) {
+        let excluded = match self.find_spelling(path, excluded) {
+            _ if excluded.ends_with('*') => excluded,
+            Ok(name) => name,
+            Err(error) => return errors.push(error),
+        };
         let exists = match excluded.strip_suffix('*') {
             Some(prefix) => self.cols.iter().any(|c| c.removed_by.is_none() && c.name.starts_with(prefix)),
             None => self.get(excluded).is_some(),

@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 use sheaf_errors::JobError;
 use sheaf_learn::registry::{self, LearnerLookup, ParameterLookup, RegistryEntry};
 use sheaf_model_spec::task::PredictionTask;
+use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::sql_models::STATEMENT_PATH;
 
@@ -159,7 +160,11 @@ impl ModelOptions {
     /// Returns the preprocessing that the learner needs, written as in a job file.
     fn list_steps(&self, schema: &Schema) -> Vec<String> {
         let split_column = self.split.as_ref().and_then(|split| split.get("column"));
-        let has_role = |name: &str| self.columns.values().chain(split_column).any(|column| column.as_str() == Some(name));
+        // The job's validation reports a name that matches no column, or several.
+        let find =
+            |name: &Value| match_column(name.as_str()?, schema.fields().iter().map(|field| field.name().as_str()), "").ok()?;
+        let role_columns: Vec<&str> = self.columns.values().chain(split_column).filter_map(find).collect();
+        let has_role = |name: &str| role_columns.contains(&name);
         let (mut numbers, mut categories) = (Vec::new(), Vec::new());
         for field in schema.fields().iter().filter(|field| !has_role(field.name()) && self.learner.key_roles().is_empty()) {
             let name = field.name().replace('$', "$$");

@@ -121,6 +121,7 @@ impl PruningQuery<'_> {
             return false;
         };
         let Ok(session) = with_model_functions(&session, self.sql_models, &execution.models) else { return false };
+        sql::require_exact_names(&session);
         let planned =
             sql::plan_ad_hoc_query(&session, &schema_only_tables, self.views, self.sql, self.params, self.now_ns, "").await;
         planned.is_ok_and(|query| {
@@ -237,7 +238,17 @@ impl<'q> FilePruner<'q> {
             for probe in probes {
                 // A predicate that needs another column, or that fails, excludes nothing.
                 let mut matching_files = match &partition_values {
-                    Some(values) => run_probe(stores, self.name, values, &probe, self.query.params, self.query.now_ns).await.ok(),
+                    Some(values) => run_probe(
+                        stores,
+                        self.name,
+                        values,
+                        &probe,
+                        self.query.params,
+                        self.query.now_ns,
+                        /* is_pruning */ true,
+                    )
+                    .await
+                    .ok(),
                     None => None,
                 };
                 if let (None, Some(snapshot)) = (&matching_files, snapshot) {

@@ -10,6 +10,7 @@ use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalN
 use datafusion::physical_plan::ExecutionPlan;
 use sheaf_errors::JobError;
 use sheaf_formats::batches::prepared_schema;
+use sheaf_table_spec::column_names::respell;
 use sheaf_table_spec::python::{DEFAULT_BUCKETS, PythonTable};
 
 use super::{GroupKeyExec, PythonTableExec, PythonTableSpec, find_user_code, output_schema};
@@ -20,11 +21,14 @@ pub(crate) fn apply_python_table(name: &str, table: &PythonTable, input: Logical
     let input = crate::result_types::declare_coerced_types(input, /* keeps_widths */ true)
         .map_err(|error| JobError::at(path("from"), error.to_string()))?;
     let columns = prepared_schema(input.schema().as_arrow(), &path("from"))?;
-    for (key, names) in [("by", &table.by), ("order", &table.order)] {
-        if let Some(missing) = names.iter().find(|name| columns.column_with_name(name).is_none()) {
-            let known: Vec<&str> = columns.fields().iter().map(|field| field.name().as_str()).collect();
-            let error = JobError::at(path(key), format!("column `{missing}` not found"));
-            return Err(error.hint(format!("columns: {}", known.join(", "))));
+    let known: Vec<&str> = columns.fields().iter().map(|field| field.name().as_str()).collect();
+    let mut table = table.clone();
+    for (key, names) in [("by", &mut table.by), ("order", &mut table.order)] {
+        for name in names {
+            if !respell(name, known.iter().copied(), &path(key))? {
+                let error = JobError::at(path(key), format!("column `{name}` not found"));
+                return Err(error.hint(format!("columns: {}", known.join(", "))));
+            }
         }
     }
     if table.by.is_empty() && !table.order.is_empty() {
@@ -35,7 +39,7 @@ pub(crate) fn apply_python_table(name: &str, table: &PythonTable, input: Logical
         return Err(JobError::at(path("returns"), "the table has no columns").hint("list each column with its type"));
     }
     let schema = DFSchema::try_from(output).map_err(|e| JobError::at(path("returns"), e.strip_backtrace()))?;
-    let node = PythonTableNode { name: name.to_owned(), table: table.clone(), input, schema: Arc::new(schema) };
+    let node = PythonTableNode { name: name.to_owned(), table, input, schema: Arc::new(schema) };
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }
 

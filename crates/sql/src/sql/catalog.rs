@@ -30,14 +30,24 @@ pub(crate) struct QueryScope {
     pub(crate) table_schemas: Vec<(String, SchemaRef)>,
     /// The struct columns (bundles) that stand for many columns of the wide tables during planning.
     pub(super) bundles: Option<ColumnBundles>,
+    /// See [`require_exact_names`].
+    pub(super) has_exact_names: bool,
     schema: Arc<MemorySchemaProvider>,
+}
+
+struct ExactNames;
+
+/// Keeps a session from matching columns in another case. If it sees only some columns, another may have the exact name.
+pub(crate) fn require_exact_names(session: &SessionContext) {
+    session.state_ref().write().config_mut().set_extension(Arc::new(ExactNames));
 }
 
 impl QueryScope {
     pub(super) fn new(session: &SessionContext, tables: &[SqlTable], bundles: Option<ColumnBundles>) -> Result<Self, JobError> {
         let schema = Arc::new(MemorySchemaProvider::new());
         let state = state_with_catalog(session, Arc::clone(&schema)).map_err(|e| JobError::at("tables", message(&e)))?;
-        let mut scope = Self { state, table_schemas: Vec::new(), bundles, schema };
+        let has_exact_names = state.config().get_extension::<ExactNames>().is_some();
+        let mut scope = Self { state, table_schemas: Vec::new(), bundles, has_exact_names, schema };
         for table in tables {
             let schema_only = || Arc::new(SchemaOnlyTable(Arc::clone(&table.schema))) as Arc<dyn TableProvider>;
             let mut provider = table.provider.clone().unwrap_or_else(schema_only);

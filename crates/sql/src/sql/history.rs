@@ -13,6 +13,7 @@ use sheaf_errors::JobError;
 use sheaf_formats::parquet_file::ParquetFile;
 use sheaf_formats::table::{OpenTable, TableFileStats};
 use sheaf_formats::types;
+use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::{SqlQuery, TableSpec};
 
 use super::catalog::QueryScope;
@@ -22,6 +23,7 @@ pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Resu
     let Some(spec) = sql.point_in_time()? else { return Ok((Cow::Borrowed(sql.text()), Vec::new())) };
     let specialized_view = spec.to_sql(&|table, column| {
         let (_, schema) = scope.table_schemas.iter().find(|(name, _)| name == table)?;
+        let column = match_column(column, schema.fields().iter().map(|field| field.name().as_str()), "").ok()??;
         Some(schema.field_with_name(column).ok()?.data_type().clone())
     })?;
     Ok((Cow::Owned(specialized_view.sql), specialized_view.warnings))

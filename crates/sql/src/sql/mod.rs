@@ -54,12 +54,13 @@ use crate::number_literals::{EXACT_DECIMALS_HINT, find_literal_warning, has_deci
 use crate::traversal::PlanTraversal;
 use crate::workarounds::{distinct_from_precedence, opaque_subplans};
 use bundles::ColumnBundles;
+pub(crate) use catalog::require_exact_names;
 use catalog::{QueryScope, ViewRegistry};
 pub use error_messages::{find_error_code, message, normalize_error_message};
 pub use planning_errors::JOB_PATH;
 use planning_errors::planning_error;
 pub use python_functions::with_python_functions;
-use syntax::wide_table;
+use syntax::{name_case, wide_table};
 pub use view_dependencies::view_dependencies;
 
 /// A base table that SQL can refer to.
@@ -141,6 +142,7 @@ pub struct PlannedQuery {
 pub fn plan_expression(session: &SessionContext, sql: &str, schema: &DFSchema) -> Result<Expr, DataFusionError> {
     let mut parsed = distinct_from_precedence::parser(sql)?.parse_into_expr()?;
     distinct_from_precedence::restore(&mut parsed.expr);
+    name_case::respell_expression(&mut parsed.expr, schema).map_err(|error| DataFusionError::Plan(error.message))?;
     let planned = session.state_ref().read().create_logical_expr_from_sql_expr(parsed, schema)?;
     rules::enforce_expr_semantics(planned, schema)
 }
@@ -300,6 +302,9 @@ async fn plan_without_size_check(
 ) -> Result<(LogicalPlan, validation::StatementReferences, params::UsedParams), JobError> {
     // Aggregate name collisions are resolved only if planning fails without that, because it changes column names.
     let mut disambiguate = false;
+    // The same holds for names in another case. Bundles hide names, so the caller tries again without them first.
+    let mut ignores_case = false;
+    let may_ignore_case = || scope.bundles.is_none() && name_case::may_apply(sql, scope);
     let (plan, references, used_params) = loop {
         let mut statement = parse::parse(sql, path)?;
         if let Some(bundles) = &scope.bundles {
@@ -309,10 +314,19 @@ async fn plan_without_size_check(
         limits::check_windows(&mut statement, path)?;
         planning_cost::check_statement(&mut statement, path)?;
         let used_params = params::bind(&mut statement, job_params, now_ns, path)?;
+        if ignores_case {
+            name_case::respell_statement(&mut statement, scope, path)?;
+        }
         if disambiguate {
             crate::workarounds::aggregate_name_collisions::disambiguate_aggregates(&mut statement, &scope.state);
         }
-        syntax::rewrite(&mut statement, scope, path)?;
+        match syntax::rewrite(&mut statement, scope, path) {
+            Err(_) if !ignores_case && may_ignore_case() => {
+                ignores_case = true;
+                continue;
+            }
+            outcome => outcome?,
+        }
         let is_wide = wide_table::replace_wildcard(&mut statement, scope);
         let plan =
             scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await.and_then(opaque_subplans::reveal);
@@ -321,6 +335,7 @@ async fn plan_without_size_check(
             Err(e) if !disambiguate && crate::workarounds::aggregate_name_collisions::is_name_collision(&message(&e)) => {
                 disambiguate = true
             }
+            Err(_) if !ignores_case && may_ignore_case() => ignores_case = true,
             Err(e) => return Err(planning_error(&e, scope, sql, path)),
         }
     };
@@ -333,11 +348,13 @@ async fn plan_without_size_check(
 }
 
 /// Returns whether an error is about a column that no table has, so that planning without bundles would give it too.
-fn is_unknown_everywhere(error: &JobError, scope: &QueryScope) -> bool {
+fn is_unknown_everywhere(error: &JobError, sql: &str, scope: &QueryScope) -> bool {
     let ErrorKind::UnknownColumn(name) = &error.kind else { return false };
     // DataFusion renames a repeated column `a` of a subquery to `a:1`.
     let is_generated = name.starts_with(crate::bundle_schema::BUNDLE_PREFIX) || name.contains(':');
-    !is_generated && scope.table_schemas.iter().all(|(_, schema)| schema.column_with_name(name).is_none())
+    !is_generated
+        && !name_case::may_apply(sql, scope)
+        && scope.table_schemas.iter().all(|(_, schema)| schema.column_with_name(name).is_none())
 }
 
 /// Plans one statement and applies the determinism rewrites. Returns `None` if the scope has bundles and the statement
@@ -354,7 +371,7 @@ async fn plan_statement(
     let (plan, references, used_params) = match plan_without_size_check(scope, view_registry, sql, job_params, now_ns, path).await
     {
         // The bundles may have caused the error, so let the caller plan again without them.
-        Err(error) if scope.bundles.is_some() && !is_unknown_everywhere(&error, scope) => return Ok(None),
+        Err(error) if scope.bundles.is_some() && !is_unknown_everywhere(&error, sql, scope) => return Ok(None),
         result => result?,
     };
     // The limits count the columns in bundles, so a plan without bundles would exceed them too.

@@ -42,9 +42,13 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &QueryScope, sql: &
     if let Some(rest) = text.strip_prefix("table '") {
         let name = rest.split('\'').next().unwrap_or(rest).trim_start_matches("datafusion.public.");
         let names: Vec<_> = scope.table_schemas.iter().map(|(name, _)| name.as_str()).collect();
-        let known = if names.is_empty() { "those of SHOW TABLES".to_owned() } else { names.join(", ") };
-        return JobError::at(path_with_position(path, sql, None, name), format!("table `{name}` not found"))
-            .hint(format!("known tables: {known}"));
+        let hint = match names.as_slice() {
+            [] => {
+                "name a file, as in FROM 'sales.csv', or pass --table NAME=PATH; SHOW TABLES lists the stored tables".to_owned()
+            }
+            names => format!("known tables: {}", names.join(", ")),
+        };
+        return JobError::at(path_with_position(path, sql, None, name), format!("table `{name}` not found")).hint(hint);
     }
     if aggregate_name_collisions::is_name_collision(&message(error)) {
         let name = text.split('"').nth(1).or_else(|| text.rsplit(' ').next()).unwrap_or_default();
@@ -132,16 +136,13 @@ fn string_argument_error(function: &str, scope: &QueryScope, path: &str) -> JobE
     )
 }
 
-/// Returns the hint for an unknown column: a scope or case problem, a similar name, or the list of columns.
+/// Returns the hint for an unknown column: a scope problem, a similar name, or the list of columns.
 fn column_hint(name: &str, columns: &[&str]) -> String {
     if columns.contains(&name) {
         return format!(
             "a table has a column `{name}`, but it is not in scope here; check that the table is in FROM and that the \
              qualifier is correct"
         );
-    }
-    if let Some(case_variant) = columns.iter().find(|c| c.eq_ignore_ascii_case(name)) {
-        return format!("names are case-sensitive: `{case_variant}`");
     }
     if let Some(suggestion) = closest_name(name, columns.iter().copied()) {
         return format!("did you mean `{suggestion}`?");

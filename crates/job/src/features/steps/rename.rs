@@ -26,7 +26,16 @@ struct Rename {
 
 impl StepArguments for Rename {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        let names = self.names;
+        let mut names = self.names;
+        for (old, _) in &mut names {
+            match planner.schema.find_spelling(&format!("{}.{old}", planner.step_path), old) {
+                Ok(spelling) => spelling.clone_into(old),
+                Err(error) if !planner.schema_unknown => planner.errors.push(error),
+                Err(_) => {}
+            }
+        }
+        names.retain(|(old, _)| planner.schema.get(old).is_some());
+
         // Collect the column positions first and rename afterward, so that names can be swapped.
         let mut renames: Vec<(usize, String)> = Vec::new();
         let mut new_names = BTreeSet::new();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Schema};
 use sheaf_formats::convert::is_omitted_field;
 use sheaf_formats::types;
+use sheaf_table_spec::column_names::is_same_ignoring_case;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{SqlQuery, TableFormat, TrainingTable, quote_identifier};
 
@@ -59,11 +60,17 @@ impl<'a> TableComparison<'a> {
         names.filter(|name| !self.actual_types.contains_key(name)).map(|name| (self.name(), name))
     }
 
+    /// Returns the absent columns whose names differ from that of an extra column only in case.
+    fn find_absent_spellings(&self, extra: &'a Field) -> impl Iterator<Item = (&'a str, &'a str)> {
+        self.absent_columns().filter(move |(_, name)| is_same_ignoring_case(name, extra.name()))
+    }
+
     /// Returns a table with the training columns and types, followed by the extra columns.
     pub fn with_training_schema(&self) -> SqlTable {
         let field =
             |(name, type_name): &(String, String)| Field::new(name, types::parse(type_name).unwrap_or(DataType::Null), true);
-        let fields = self.training_table.columns.iter().map(field).chain(self.extra_columns.iter().copied().cloned());
+        let extra_columns = self.extra_columns.iter().filter(|field| self.find_absent_spellings(field).next().is_none());
+        let fields = self.training_table.columns.iter().map(field).chain(extra_columns.copied().cloned());
         SqlTable { name: self.name().to_owned(), schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), provider: None }
     }
 
@@ -136,9 +143,21 @@ impl<'a> TableComparison<'a> {
         if !omitted_fields.is_empty() {
             warnings.push(format!("{path}: no record has the field {}; it is null in every row", omitted_fields.join(" or ")));
         }
-        select_items.extend(self.extra_columns.iter().map(|field| quote_identifier(field.name())));
+        for field in &self.extra_columns {
+            // It was not read with the rules of the column that it resembles, so the query must not fall back to it.
+            let is_hidden =
+                add_placeholders && self.find_absent_spellings(field).any(|column| usage.required_columns.contains(&column));
+            select_items.extend((!is_hidden).then(|| quote_identifier(field.name())));
+            is_changed |= is_hidden;
+        }
         let sql = SqlQuery::plain(format!("SELECT {} FROM {}", select_items.join(", "), quote_identifier(self.name())));
-        is_changed.then(|| SqlView { name: self.name().to_owned(), sql, path, replaces_existing: true, python: None })
+        (is_changed && !select_items.is_empty()).then(|| SqlView {
+            name: self.name().to_owned(),
+            sql,
+            path,
+            replaces_existing: true,
+            python: None,
+        })
     }
 }
 

@@ -85,6 +85,11 @@ impl<'a> ColumnResolver<'a> {
         );
     }
 
+    /// Brings a CTE into the scope of the query that was entered last.
+    pub(super) fn define(&mut self, cte: &Cte, is_recursive: bool) {
+        self.cte_scopes.last_mut().into_iter().for_each(|ctes| ctes.push(without_recursion(cte.clone(), is_recursive)));
+    }
+
     /// Leaves the query that was entered last.
     pub(super) fn leave(&mut self) {
         self.cte_scopes.pop();
@@ -101,6 +106,15 @@ impl<'a> ColumnResolver<'a> {
 
     /// Like [`Self::columns`], but with the types.
     pub(super) fn schema(&self, from: &[TableWithJoins]) -> Option<DFSchemaRef> {
+        self.plan_schema(from, /* needs_rewrite */ false)
+    }
+
+    /// Like [`Self::schema`], for tables and CTEs that have not been rewritten.
+    pub(super) fn rewritten_schema(&self, from: &[TableWithJoins]) -> Option<DFSchemaRef> {
+        self.plan_schema(from, /* needs_rewrite */ true)
+    }
+
+    fn plan_schema(&self, from: &[TableWithJoins], needs_rewrite: bool) -> Option<DFSchemaRef> {
         if from.is_empty() {
             return Some(Arc::new(DFSchema::empty()));
         }
@@ -114,9 +128,12 @@ impl<'a> ColumnResolver<'a> {
             outer_query.body = Box::new(SetExpr::Query(query));
             query = outer_query;
         }
-        let statement = Statement::Statement(Box::new(ast::Statement::Query(query)));
+        let mut statement = ast::Statement::Query(query);
+        if needs_rewrite {
+            super::rewrite(&mut statement, self.scope, "").ok()?;
+        }
         // The catalog is in memory: there is nothing to wait for.
-        let plan = self.scope.state.statement_to_plan(statement).now_or_never()?.ok()?;
+        let plan = self.scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).now_or_never()?.ok()?;
         Some(Arc::clone(plan.schema()))
     }
 }

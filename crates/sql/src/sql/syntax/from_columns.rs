@@ -1,6 +1,7 @@
 //! The columns that a FROM clause makes visible, after USING and NATURAL joins have merged some of them.
 
 use datafusion::sql::sqlparser::ast::{Expr, ObjectName, TableFactor};
+use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::wildcard_table::find_prefix;
 
 use crate::sql::syntax::SyntaxRejection;
@@ -51,8 +52,10 @@ impl FromClauseColumns {
         self.qualified.iter().filter(move |c| c.table.as_ref().map(|t| t.table()) == name.as_deref())
     }
 
-    /// Returns the index of the only visible column with this name.
+    /// Returns the index of the only visible column with this name, or else with this name apart from its case.
     pub(super) fn position(&self, name: &str) -> Result<usize, SyntaxRejection> {
+        let spelling = match_column(name, self.visible.iter().map(|column| column.name.as_str()), "");
+        let name = spelling.map_err(|error| (error.message, "use ON".to_owned()))?.unwrap_or(name);
         let mut positions = self.visible.iter().enumerate().filter(|(_, c)| c.name == name).map(|(i, _)| i);
         match (positions.next(), positions.next()) {
             (Some(i), None) => Ok(i),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{Expr, Query, SelectItem, VisitMut, VisitorMut};
+use sheaf_table_spec::column_names::is_same_ignoring_case;
 
 use super::columns::ColumnResolver;
 use crate::sql::syntax::from_columns::FromClauseColumns;
@@ -18,6 +19,11 @@ pub(super) fn merged_columns(tables: &[&FromClauseColumns]) -> MergedColumns {
     let visible_columns = || tables.iter().flat_map(|t| &t.visible);
     let mut names: MergedColumns = visible_columns().filter(|c| c.merged).map(|c| (c.name.clone(), c.expr.clone())).collect();
     names.retain(|name, _| visible_columns().filter(|c| c.name == *name).count() == 1);
+    // The other side of USING may spell the name in another case.
+    for column in tables.iter().flat_map(|table| &table.qualified) {
+        let expr = names.iter().find(|(name, _)| is_same_ignoring_case(name, &column.name)).map(|(_, expr)| expr.clone());
+        names.extend(expr.filter(|_| visible_columns().all(|c| c.name != column.name)).map(|expr| (column.name.clone(), expr)));
+    }
     names
 }
 

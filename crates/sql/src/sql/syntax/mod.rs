@@ -29,6 +29,7 @@ mod hidden_tables;
 mod joins;
 mod lateral_aliases;
 mod merged_columns;
+pub(super) mod name_case;
 mod named_windows;
 mod row_comparisons;
 mod row_values;

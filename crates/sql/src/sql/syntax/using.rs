@@ -4,14 +4,14 @@
 //! and from whichever is not null in full joins.
 
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, Join,
-    JoinConstraint, JoinOperator, ObjectName, TableFactor, TableWithJoins, Value,
+    BinaryOperator, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, TableFactor, TableWithJoins, Value,
 };
 use sheaf_table_spec::wildcard_table::TABLE_SUFFIX;
 
 use super::columns::{self, ColumnResolver};
 use super::{SyntaxRejection, merged_columns, wildcard};
 use crate::sql::syntax::from_columns::{FromClauseColumns, VisibleColumn, is_wildcard_table};
+use crate::syntax_nodes::function_call;
 use crate::workarounds::asof_syntax;
 
 /// Returns whether any join in `tables` uses USING or NATURAL.
@@ -83,11 +83,11 @@ fn rewrite_table_factor(
 
 /// The properties of a join that determine its output columns. `returns_left` and `returns_right` are true if that
 /// side's columns are returned.
-struct JoinParts<'a> {
-    constraint: &'a mut JoinConstraint,
+pub(super) struct JoinParts<'a> {
+    pub(super) constraint: &'a mut JoinConstraint,
     merged_side: MergedValueSide,
-    returns_left: bool,
-    returns_right: bool,
+    pub(super) returns_left: bool,
+    pub(super) returns_right: bool,
 }
 
 /// The side that supplies the value of a merged column.
@@ -99,7 +99,7 @@ enum MergedValueSide {
 }
 
 /// Returns the properties of a join, or `None` for join types whose constraint is not rewritten.
-fn join_parts(operator: &mut JoinOperator) -> Option<JoinParts<'_>> {
+pub(super) fn join_parts(operator: &mut JoinOperator) -> Option<JoinParts<'_>> {
     use JoinOperator as J;
     let (constraint, merged_side, returns_left, returns_right) = match operator {
         J::Join(c) | J::Inner(c) | J::Left(c) | J::LeftOuter(c) => (c, MergedValueSide::Left, true, true),
@@ -149,9 +149,10 @@ fn rewrite_join(
         let expr = match merged_side {
             MergedValueSide::Left => left_expr.clone(),
             MergedValueSide::Right => right_expr.clone(),
-            MergedValueSide::Either => coalesce(left_expr.clone(), right_expr.clone()),
+            MergedValueSide::Either => function_call("coalesce", vec![left_expr.clone(), right_expr.clone()]),
         };
-        left.visible[left_index] = VisibleColumn { name, expr, merged: true };
+        left.visible[left_index].expr = expr;
+        left.visible[left_index].merged = true;
         equalities.push(Expr::BinaryOp { left: Box::new(left_expr), op, right: Box::new(right_expr) });
     }
     if matches!(constraint, JoinConstraint::Using(_) | JoinConstraint::Natural) {
@@ -183,18 +184,4 @@ fn balanced_conjunction(mut conditions: Vec<Expr>) -> Expr {
         op: BinaryOperator::And,
         right: Box::new(balanced_conjunction(right)),
     }
-}
-
-fn coalesce(a: Expr, b: Expr) -> Expr {
-    let args = [a, b].map(|e| FunctionArg::Unnamed(FunctionArgExpr::Expr(e))).to_vec();
-    Expr::Function(Function {
-        name: ObjectName::from(Ident::new("coalesce")),
-        uses_odbc_syntax: false,
-        parameters: FunctionArguments::None,
-        args: FunctionArguments::List(FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() }),
-        filter: None,
-        null_treatment: None,
-        over: None,
-        within_group: Vec::new(),
-    })
 }

@@ -58,10 +58,13 @@ pub(super) fn expand(
     Ok(expanded)
 }
 
-/// Returns a SELECT item for an expression, with an alias unless it is a plain column.
+/// Returns a SELECT item for an expression, with an alias unless it is the column of that name.
 pub(super) fn to_select_item((name, expr): NamedExpr) -> SelectItem {
     match &expr {
-        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => SelectItem::UnnamedExpr(expr),
+        Expr::Identifier(column) if column.value == name => SelectItem::UnnamedExpr(expr),
+        Expr::CompoundIdentifier(parts) if parts.last().is_some_and(|column| column.value == name) => {
+            SelectItem::UnnamedExpr(expr)
+        }
         _ => SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', name) },
     }
 }
