@@ -4,6 +4,7 @@ import datetime as dt
 import json
 import math
 import os
+import shlex
 import shutil
 import sys
 from decimal import Decimal
@@ -304,6 +305,35 @@ class Changes(ChangeCase):
         self.sql("DELETE FROM small")
         self.assertEqual(self.peer_reads("small"), [])
         self.assertEqual([row["operation"] for row in self.sql("DESCRIBE HISTORY small")[:2]], ["DELETE", "OPTIMIZE"])
+
+    def test_each_statement_stores_other_uuids(self):
+        write_deltalake(self.folder / "keys", pa.table({"id": [1], "key": ["first"]}))
+        insert = "INSERT INTO t SELECT 2, uuid()"
+        through_view = "CREATE TEMP VIEW v AS SELECT 3, uuid(); INSERT INTO t SELECT * FROM v"
+        seen = set()
+        for statement in [insert, through_view, "UPDATE t SET key = uuid() WHERE id = 1"] * 2:
+            self.sql(statement, "--dialect=spark", t="keys")
+            self.assertEqual(len(set(self.read_column("keys", "key")) - seen - {"first"}), 1, statement)
+            seen.update(self.read_column("keys", "key"))
+
+    def test_schema_evolution_warns_of_a_column_that_the_source_lacks(self):
+        write_deltalake(self.folder / "priced", pa.table({"id": [1], "price": [10]}))
+        merge = "MERGE WITH SCHEMA EVOLUTION INTO t USING (SELECT 1 AS id, 11 AS price, 2 AS tax) s ON t.ID = s.Id"
+        statement = f"{merge} WHEN MATCHED THEN UPDATE SET pirce = s.PRICE, tax = s.tax, Price = t.Price + 5"
+        line = shlex.join(["sql", statement, "--table=t=priced"])
+        warnings = " ".join(self.cluster.run(line).stderr.split())
+        self.assertRegex(warnings, "adds `pirce`, which neither .* did you mean `price`")
+        self.assertNotIn("`tax`", warnings)
+        self.assertEqual(self.peer_reads("priced"), [{"id": 1, "price": 15, "pirce": 11, "tax": 2}])
+
+    def test_a_quotient_of_decimals_equals_its_exact_value(self):
+        prices = [Decimal(cents * 11).scaleb(-2) for cents in range(10, 400, 10)] + [Decimal("3.31")]
+        rows = pa.table({"id": range(len(prices)), "price": pa.array(prices, pa.decimal128(10, 2))})
+        write_deltalake(self.folder / "gross", rows)
+        self.sql("DELETE FROM t WHERE price / 1.1 = 3", t="gross")
+        self.assertEqual(DeltaTable(self.folder / "gross").to_pyarrow_table().num_rows, len(prices) - 1)
+        self.sql("DELETE FROM t WHERE price / 1.1 = id + 1", t="gross")
+        self.assertEqual(self.read_column("gross", "id"), [len(prices) - 1])
 
     def test_mistakes_and_unsupported_features_are_named(self):
         write_deltalake(self.folder / "kept", pa.table({"id": [1], "s": [{"a": 1}]}))

@@ -15,7 +15,7 @@ use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_requests::job_request::JobRequest;
 use sheaf_score::sql_models::pin_job_models;
 use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{SqlDialect, SqlQuery, WriteMode};
+use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery, UUID_SEED, WriteMode};
 use tonic::Status;
 
 use crate::catalog::outputs::TableOutput;
@@ -41,9 +41,11 @@ pub struct StatementRequest {
 
 impl StatementRequest {
     /// Scopes the client's key to the user and the statement, so that no other statement is taken for a repetition.
-    pub fn new(job: Job, now_ns: i64, user: &str, namespace: &str, key: &str) -> Result<Self, Status> {
+    /// The result is also the seed of `uuid()`, which therefore differs between statements, but not between their retries.
+    pub fn new(mut job: Job, now_ns: i64, user: &str, namespace: &str, key: &str) -> Result<Self, Status> {
         let identity = serde_json::to_vec(&(key, user, &job)).map_err(|error| Status::internal(error.to_string()))?;
         let key = format!("{:.32}", hash_bytes(&identity));
+        job.params.insert(UUID_SEED.to_owned(), JobParam::Text(key.clone()));
         let options = SubmitOptions::new(format!("sql-{key}"), namespace.to_owned(), 0, None)?;
         Ok(Self { job, now_ns, user: user.to_owned(), namespace: namespace.to_owned(), key, options, origin: None })
     }
@@ -184,12 +186,14 @@ mod tests {
     fn only_the_same_statement_of_the_same_user_is_a_repetition() {
         let identify = |sql: &str, now_ns: i64, user: &str, key: &str| {
             let job = Job { prepare: Some(sql.to_owned()), ..Job::named("sql") };
-            StatementRequest::new(job, now_ns, user, "default", key).unwrap().key
+            let request = StatementRequest::new(job, now_ns, user, "default", key).unwrap();
+            (request.key, request.job.params[UUID_SEED].clone())
         };
         let first = identify("DROP TABLE a", 1, "ada", "k");
         assert_eq!(first, identify("DROP TABLE a", 2, "ada", "k"));
         for (sql, user, key) in [("DROP TABLE b", "ada", "k"), ("DROP TABLE a", "bob", "k"), ("DROP TABLE a", "ada", "l")] {
-            assert_ne!(first, identify(sql, 1, user, key));
+            let other = identify(sql, 1, user, key);
+            assert!(first.0 != other.0 && first.1 != other.1);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use sheaf_errors::JobError;
-use sheaf_errors::suggest::suggest_name;
+use sheaf_errors::suggest::{closest_name, suggest_name};
 use sheaf_formats::types;
 use sheaf_sql::number_literals::{check_literals, has_decimal, type_literal};
 use sheaf_sql::store_assignment::{assign_sql, assignment_hint, can_assign, cast_sql};
@@ -130,6 +130,24 @@ impl ClauseResolver<'_> {
         Ok(resolved)
     }
 
+    /// Returns a warning for each assigned column or field that neither side has, and that schema evolution adds.
+    pub(super) fn warn_of_new_columns(&self, clauses: &[ChangeClause]) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for clause in clauses {
+            let ChangeAction::Assign(values) = &clause.action else { continue };
+            for (path, _) in values.iter().filter(|(path, _)| !has_path(self.table, path) && !has_path(self.source, path)) {
+                let closest =
+                    closest_name(&path[0], self.table.iter().map(|field| field.name().as_str())).filter(|_| path.len() == 1);
+                let suggestion = closest.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
+                let name = path.join(".");
+                warnings.push(format!(
+                    "prepare: schema evolution adds `{name}`, which neither the table nor the source has{suggestion}"
+                ));
+            }
+        }
+        warnings
+    }
+
     /// Rejects the numbers in a part of the statement that would be rounded before they meet a decimal.
     pub(super) fn check_literals(&self, sql: &str) -> Result<(), JobError> {
         let has_decimal_column = self.table.iter().chain(self.source.iter()).any(|column| has_decimal(column.data_type()));
@@ -222,6 +240,13 @@ fn check_row_wise(expression: &str, dialect: SqlDialect) -> Result<(), JobError>
 pub(super) fn find_field<'f>(fields: &'f Fields, name: &str) -> Option<&'f FieldRef> {
     let exact = fields.iter().find(|field| field.name() == name);
     exact.or_else(|| fields.iter().find(|field| field.name().eq_ignore_ascii_case(name)))
+}
+
+fn has_path(fields: &Fields, path: &[String]) -> bool {
+    find_field(fields, &path[0]).is_some_and(|field| match (field.data_type(), &path[1..]) {
+        (DataType::Struct(children), rest @ [_, ..]) => has_path(children, rest),
+        (_, rest) => rest.is_empty(),
+    })
 }
 
 /// Returns `fields` with everything that a value of the type `value` adds to them at `path`.

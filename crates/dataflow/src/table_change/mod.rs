@@ -12,6 +12,7 @@ mod key_ranges;
 mod queries;
 mod replace_where;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
@@ -60,6 +61,7 @@ pub struct ChangePlanner {
     change: ResolvedChange,
     /// The keys by which files are skipped, and the snapshot with their statistics.
     skipping: Option<(Vec<JoinKey>, TableSnapshot)>,
+    warnings: BTreeSet<String>,
     /// The job that computes the source, if that should happen only once.
     pub source_job: Option<Job>,
 }
@@ -104,6 +106,7 @@ impl ChangePlanner {
                 now_ns,
                 change,
                 skipping: None,
+                warnings: BTreeSet::new(),
                 source_job: None,
             });
 
@@ -186,6 +189,10 @@ impl ChangePlanner {
             groups.push((ClauseGroup::TargetOnly, resolver.resolve(&statement.target_only)?));
         }
 
+        for clauses in [&statement.matched, &statement.source_only, &statement.target_only] {
+            self.warnings.extend(resolver.warn_of_new_columns(clauses));
+        }
+
         let inserts = resolver.resolve(&statement.source_only)?;
         for name in old_columns.iter().map(|column| column.name()).filter(|name| layout.has_default(name)) {
             if inserts.iter().any(|insert| insert.assignments.iter().all(|assignment| assignment.path[0] != *name)) {
@@ -249,6 +256,7 @@ impl ChangePlanner {
                 *warning = format!("prepare: {text}");
             }
         }
+        planned.warnings.extend(self.warnings.iter().cloned());
         Ok(planned)
     }
 

@@ -4,6 +4,7 @@
 //! TABLESAMPLE. Where Spark uses the order of arrival, rows are ordered by their values.
 
 use arrow::datatypes::DataType;
+use sheaf_table_spec::UUID_SEED;
 
 use super::Translator;
 use super::arguments::{check_plain, wrong_argument_count};
@@ -136,10 +137,15 @@ impl Translator<'_> {
         Ok(relation.columns[relation.columns.len() - 1].value.sql.clone())
     }
 
-    /// Returns the seed of a call. Each call without one gets its own, from the text of the query.
+    /// Returns the seed of a call. Each call without one gets its own, from the text of the query. UUIDs that are stored also
+    /// depend on their statement.
     fn seed(&mut self, call: &Call, offset: usize) -> SqlResult<String> {
+        let text_seed = self.text_hash.wrapping_add(offset as u64) & (u64::MAX >> 1);
         match &call.args[..] {
-            [] => Ok((self.text_hash.wrapping_add(offset as u64) & (u64::MAX >> 1)).to_string()),
+            [] if call.name == "uuid" && self.catalog.parameter_type(UUID_SEED).is_some() => {
+                Ok(format!("{text_seed}, ${UUID_SEED}"))
+            }
+            [] => Ok(text_seed.to_string()),
             [Expr { kind: ExprKind::Literal(Literal::Null), .. }] if call.name != ROW_ID => Ok("0".to_owned()),
             [seed] if call.name != ROW_ID => self.row_count(seed, &format!("the seed of {}", call.name)),
             args => wrong_argument_count(&call.name, args.len()),

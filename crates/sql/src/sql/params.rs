@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use chrono::{DateTime, NaiveDate, SecondsFormat};
 use datafusion::sql::sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr, Statement, TimezoneInfo, Value};
 use sheaf_errors::JobError;
-use sheaf_table_spec::JobParam;
+use sheaf_table_spec::{JobParam, UUID_SEED};
 
 use crate::walk::visit_expressions;
 
@@ -72,7 +72,8 @@ fn replacement(
 }
 
 fn known_params_hint(params: &BTreeMap<String, JobParam>) -> String {
-    let names: Vec<_> = params.keys().map(|k| format!("${k}")).chain([format!("${NOW}")]).collect();
+    let names: Vec<_> =
+        params.keys().filter(|name| *name != UUID_SEED).map(|k| format!("${k}")).chain([format!("${NOW}")]).collect();
     format!("known parameters: {}", names.join(", "))
 }
 
