@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -31,7 +32,7 @@ def sql(
     Parameters
     ----------
     statement
-        The SQL query.
+        The SQL query. In the default dialect, it can also name files, as in `FROM 'sales.csv'`.
     on
         The cluster to run on. The default is the one of `set_default_cluster`, or else the local cluster.
     params
@@ -59,7 +60,7 @@ def sql(
         options += [] if dialect is None else [f"--dialect={dialect}"]
         options += [] if cluster.is_local else ["--upload=on"]
         command = ["sql", statement, "-o", "arrow", *names, *options]
-        return call(command, env=cluster.env(folders), read=read_stream)
+        return call(command, env=cluster.env(folders + _list_folders(statement)), read=read_stream)
     finally:
         _discard_frames(frames)
 
@@ -72,6 +73,16 @@ def _is_dialect_table(value: Any, statement: str) -> bool:
     if value in ("default", "spark"):
         return os.path.exists(value) and "dialect" in _list_tables(statement)
     return os.path.exists(value) or not set("/.*").isdisjoint(value) or "dialect" in _list_tables(statement)
+
+
+def _list_folders(statement: str) -> list[Path]:
+    """Returns the local directories of the paths that a statement reads as tables."""
+    # Parsing takes a call of the program, and the cluster can read the current directory anyway.
+    if not re.search(r"'[^']*(/|\.\.)", statement):
+        return []
+    paths = json.loads(bytes(call(["spark-syntax", "paths"], make_input=lambda: [statement.encode()])))
+    folders = [_folder(_absolute(path)) for path in paths if "://" not in path]
+    return [folder for folder in folders if folder.is_dir()]
 
 
 def _list_tables(statement: str) -> list[str]:

@@ -159,11 +159,14 @@ fn an_embedded_cluster_runs_queries() {
     for pid in std::fs::read_to_string(sheaf.folder().join("pids")).unwrap().lines() {
         assert!(!sheaf_tests::process::is_running(pid.parse().unwrap()), "worker {pid} is still running");
     }
-    let mut command = sheaf.command(&sql_args(JOIN, &[]));
-    // Hide the contexts of the user who runs the tests.
-    command.env("SHEAF_CONFIG_DIR", sheaf.folder().join("none"));
-    let none = run_to_completion(command);
-    assert_exit(&none, 2, "or use --workers N to start an embedded cluster");
+    let run_without_cluster = |flags: &[&str]| {
+        let mut command = sheaf.command(&sql_args(JOIN, flags));
+        // Hide the contexts of the user who runs the tests.
+        command.env("SHEAF_CONFIG_DIR", sheaf.folder().join("none"));
+        run_to_completion(command)
+    };
+    assert_eq!(run_without_cluster(&["-o", "csv"]).succeeded().stdout, embedded.stdout);
+    assert_exit(&run_without_cluster(&["--namespace", "team"]), 2, "or use --workers N to start an embedded cluster");
 }
 
 /// Returns the CPU time of a process so far, in clock ticks.

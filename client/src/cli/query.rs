@@ -170,7 +170,7 @@ pub struct SqlArgs {
     /// CSV options.
     #[command(flatten)]
     pub csv: CsvArgs,
-    /// Starts an embedded cluster with this many worker processes; if omitted, the query is sent to a running cluster
+    /// Starts an embedded cluster with this many worker processes [default: 1, unless a running cluster is configured]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256), conflicts_with_all = ["addr", "context", "secret_file", "tls_ca"], help_heading = "Embedded cluster")]
     pub workers: Option<u32>,
     /// Allows access to another directory or object store URL, for an embedded cluster or an upload (paths on the command

@@ -63,6 +63,8 @@ pub enum SyntaxRule {
     ColumnName,
     /// The names of the tables of a statement in the default dialect
     Tables,
+    /// The paths that a script reads as tables
+    Paths,
     /// The text in pieces, of which every second is a word outside quotes and comments
     Words,
 }

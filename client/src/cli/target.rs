@@ -26,8 +26,15 @@ pub struct TargetArgs {
 impl TargetArgs {
     /// Returns whether a flag asks for a cluster.
     pub fn requests_cluster(&self) -> bool {
-        let ConnectArgs { addr, context, api_token_file, credentials } = &self.connect;
+        self.remote || self.namespace.is_some() || self.connect.is_given()
+    }
+}
+
+impl ConnectArgs {
+    /// Returns whether any connection flag is given.
+    pub fn is_given(&self) -> bool {
+        let Self { addr, context, api_token_file, credentials } = self;
         let has_credentials = api_token_file.is_some() || credentials.secret_file.is_some() || credentials.tls.tls_ca.is_some();
-        self.remote || self.namespace.is_some() || addr.is_some() || context.is_some() || has_credentials
+        addr.is_some() || context.is_some() || has_credentials
     }
 }

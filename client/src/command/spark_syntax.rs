@@ -4,7 +4,7 @@ use std::io::Read;
 
 use serde_json::json;
 use sheaf_errors::{ExitReason, JobError};
-use sheaf_job::sql_script::references::find_references;
+use sheaf_job::sql_script::references::{find_paths, find_references};
 use sheaf_job::sql_script::session::{analyze_statement, find_parameters};
 use sheaf_spark::error::SparkSqlError;
 use sheaf_spark::syntax::tree;
@@ -42,6 +42,7 @@ pub fn print_syntax(rule: SyntaxRule, input: &mut dyn Read) -> Result<ExitReason
             let names: Vec<String> = references.into_iter().map(|reference| reference.name).collect();
             json!(names)
         }
+        SyntaxRule::Paths => json!(find_paths(&SqlQuery::decode(&text))),
         SyntaxRule::Words => json!(split_at_words(&sql)),
     };
     print_raw(&analysis.to_string())

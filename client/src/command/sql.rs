@@ -36,7 +36,7 @@ use super::upload::PendingUpload;
 use super::{print, print_json, print_warning, setup};
 use crate::cli::{OnOff, RowFormat, SqlArgs};
 use crate::command::job_outcome::job_error_from_proto;
-use crate::connect::{connect_query_service, resolve_connection};
+use crate::connect::{connect_query_service, is_cluster_configured, resolve_connection};
 use crate::embedded::{EmbeddedCluster, QueryClient};
 use crate::error::{CommandError, is_interrupted_response};
 use crate::render::{OutputStyle, PhaseTracker, ProgressReporter, table as table_of};
@@ -209,7 +209,15 @@ enum QueryOutcome {
     ReaderClosed,
 }
 
-/// Runs the script on a running cluster, or on an embedded one if `--workers` is given.
+/// Returns the number of workers of the embedded cluster, or `None` if a flag or the configuration selects a running one.
+fn count_embedded_workers(args: &SqlArgs) -> Result<Option<u32>, CommandError> {
+    if args.workers.is_some() || args.connect.is_given() || args.namespace.is_some() || args.upload.is_some_and(OnOff::is_on) {
+        return Ok(args.workers);
+    }
+    Ok((!is_cluster_configured()?).then_some(1))
+}
+
+/// Runs the script on a running or an embedded cluster.
 async fn execute_query(
     args: &SqlArgs,
     mut request: v1::RunQueryRequest,
@@ -218,8 +226,9 @@ async fn execute_query(
 ) -> Result<QueryOutcome, CommandError> {
     let script = parse_script(&SqlQuery::decode(&request.sql)).map_err(statement_error)?;
     check_results(args, &script)?;
-    let QueryCatalog { mut job, code, roots, table_names } = Box::pin(QueryCatalog::load(args, &request.sql)).await?;
-    let Some(workers) = args.workers else {
+    let QueryCatalog { mut job, code, roots, table_names, named_paths } =
+        Box::pin(QueryCatalog::load(args, &request.sql)).await?;
+    let Some(workers) = count_embedded_workers(args)? else {
         let connection = resolve_connection(&args.connect).map_err(|failure| match failure.exit {
             ExitReason::Usage => {
                 CommandError::usage(format!("{}; or use --workers N to start an embedded cluster", failure.message))
@@ -232,7 +241,7 @@ async fn execute_query(
             let cluster = RemoteCluster::connect(&connection, Some(&request.namespace)).await?;
             code.upload(&cluster, &roots).await?;
             if uploads_tables {
-                let uploads = UploadSources::new(&roots, args.table.iter().map(|(_, path)| path))?;
+                let uploads = UploadSources::new(&roots, &named_paths)?;
                 cluster.upload_tables(&mut job.tables, &uploads.with_quiet(args.quiet)).await?;
             }
         }
@@ -250,7 +259,7 @@ async fn execute_query(
         .await;
     };
     let store = setup::store_location(&args.store)?;
-    let store_options = setup::store_options(&store, &allowed_roots(args, roots)?)?;
+    let store_options = setup::store_options(&store, &allowed_roots(&named_paths, roots)?)?;
     let mut options = setup::embedded_options(&args.cluster, workers, store, store_options);
     if job.uses_python() {
         options.python = options.python.allow_all();
@@ -406,11 +415,10 @@ fn cancelled() -> CommandError {
 }
 
 /// Returns the locations that the embedded cluster may read.
-fn allowed_roots(args: &SqlArgs, roots: Vec<PathBuf>) -> Result<Vec<PathBuf>, CommandError> {
+fn allowed_roots(named_paths: &[String], roots: Vec<PathBuf>) -> Result<Vec<PathBuf>, CommandError> {
     let current_dir = std::env::current_dir()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to determine the current directory: {e}")))?;
-    let tables = setup::absolute_tables(&args.table)?;
-    let table_roots = tables.iter().filter_map(|(_, path)| implicit_root(path));
+    let table_roots = named_paths.iter().filter_map(|path| implicit_root(path));
     Ok(std::iter::once(current_dir).chain(roots).chain(table_roots).collect())
 }
 

@@ -1,10 +1,11 @@
 //! The catalog of `sheaf sql`: the tables, parameters and Python functions that its flags or a job file declare.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use sheaf_job::Job;
 use sheaf_job::file::parse_query_param;
+use sheaf_job::sql_script::references::find_paths;
 use sheaf_job::sql_script::statements::CatalogStatement;
 use sheaf_job::sql_script::{ScriptStatement, parse_script};
 use sheaf_proto::v1;
@@ -26,12 +27,20 @@ pub struct QueryCatalog {
     pub roots: Vec<PathBuf>,
     /// The names of all tables, including those that the statement does not mention.
     pub table_names: Vec<String>,
+    /// The absolute locations that the flags and the statement name.
+    pub named_paths: Vec<String>,
 }
 
 impl QueryCatalog {
     /// Reads the flags, and the job file if there is one.
     pub async fn load(args: &SqlArgs, statement: &str) -> Result<Self, CommandError> {
         let mut catalog = Self::load_tables(args, statement).await?;
+        let path_tables = list_path_tables(statement, &catalog.table_names, &args.csv)?;
+        catalog.named_paths.extend(setup::absolute_tables(&args.table)?.into_iter().map(|(_, path)| path));
+        catalog.named_paths.extend(path_tables.iter().map(|table| table.path.clone()));
+        catalog.table_names.extend(path_tables.iter().map(|table| table.name.clone()));
+        catalog.job.tables.extend(path_tables);
+
         let settings = catalog.job.catalog.get_or_insert_default();
         settings.working_directory = std::env::current_dir().ok().map(|directory| directory.to_string_lossy().into_owned());
         if let Some(warehouse) = &args.warehouse {
@@ -46,7 +55,13 @@ impl QueryCatalog {
         let mut roots = args.allow_root.clone();
         let Some(file) = &args.job else {
             let job = read_flags(args, statement)?;
-            return Ok(Self { table_names: list_names(&job), job, code: CodeSnapshot::default(), roots });
+            return Ok(Self {
+                table_names: list_names(&job),
+                job,
+                code: CodeSnapshot::default(),
+                roots,
+                named_paths: Vec::new(),
+            });
         };
         let loaded = setup::load_job_file(&JobFileArgs { file: file.clone(), set: args.set.clone(), table: args.table.clone() })?;
         roots.push(loaded.directory.clone());
@@ -56,7 +71,7 @@ impl QueryCatalog {
             true => pin_job(&loaded, &mut job).await?,
             false => CodeSnapshot::default(),
         };
-        Ok(Self { job: select_mentioned(&job, statement), code, roots, table_names: list_names(&job) })
+        Ok(Self { job: select_mentioned(&job, statement), code, roots, table_names: list_names(&job), named_paths: Vec::new() })
     }
 }
 
@@ -72,6 +87,18 @@ pub fn add_to_request(job: &Job, request: &mut v1::RunQueryRequest) {
 /// Builds a table from a `--table` flag. The CSV options only affect delimited text files.
 pub fn table_from_flag((name, path): (String, String), csv_args: &CsvArgs) -> TableSpec {
     TableSpec { csv: csv_args.options(), excel: csv_args.excel_options(&path), ..TableSpec::from_flag(&name, path) }
+}
+
+/// Returns a table for each path of a statement, as `--table PATH=PATH` would declare it. A string that is one of the `declared`
+/// names is no path, nor is a plain word that names no file.
+pub fn list_path_tables(statement: &str, declared: &[String], csv_args: &CsvArgs) -> Result<Vec<TableSpec>, CommandError> {
+    let mut paths = find_paths(&SqlQuery::decode(statement));
+    paths.retain(|path| !declared.contains(path) && (path.contains(['.', '/', '*', '?', '[']) || Path::new(path).exists()));
+    let to_table = |path: String| {
+        let table = table_from_flag((String::new(), setup::absolute_location(&path)?), csv_args);
+        Ok(TableSpec { name: path, ..table })
+    };
+    paths.into_iter().map(to_table).collect()
 }
 
 fn list_names(job: &Job) -> Vec<String> {

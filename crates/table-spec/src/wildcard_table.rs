@@ -3,9 +3,9 @@
 /// The pseudocolumn that holds the part of each name that `*` stands for. `SELECT *` omits it.
 pub const TABLE_SUFFIX: &str = "_TABLE_SUFFIX";
 
-/// Returns the common start of the names of a wildcard table's parts, or `None` for any other table.
+/// Returns the common start of the names of a wildcard table's parts, or `None` for any other table, such as `'logs/*'`.
 pub fn find_prefix(table_name: &str) -> Option<&str> {
-    table_name.strip_suffix('*')?.rsplit('.').next()
+    table_name.strip_suffix('*').filter(|start| !start.contains('/'))?.rsplit('.').next()
 }
 
 /// Returns the [`TABLE_SUFFIX`] of a file, given its path from the root of the table.

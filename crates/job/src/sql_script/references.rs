@@ -3,9 +3,10 @@
 //! Names are needed before model calls, time travel and `MERGE` are rewritten to what the parsers accept, so this works on tokens.
 //! Only a name at the position of a table counts, and not if a CTE of that name is in scope.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use sheaf_table_spec::sql_tokens::SqlTokens;
+use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
 use sheaf_table_spec::{SqlDialect, SqlQuery};
 
 /// The keywords after which a comma no longer separates tables.
@@ -18,6 +19,8 @@ pub struct TableReference {
     pub name: String,
     /// Whether a quoted part after the first has a dot of its own.
     pub has_quoted_dot: bool,
+    /// Whether it is a string, as in `FROM 'sales.csv'`.
+    is_string: bool,
     bytes: Range<usize>,
     pub(super) tokens: Range<usize>,
 }
@@ -89,6 +92,16 @@ pub fn find_references(sql: &SqlQuery) -> Vec<TableReference> {
     references
 }
 
+/// Returns the distinct files, directories, globs and URLs that a script reads as tables, as in `FROM 'sales.csv'`.
+pub fn find_paths(script: &SqlQuery) -> Vec<String> {
+    let tokens = SqlTokens::new(script);
+    let ends = (0..tokens.count()).filter(|index| tokens.matches(*index, ";")).chain([tokens.count()]);
+    let ranges = ends.scan(0, |start: &mut usize, end| Some(std::mem::replace(start, end + 1)..end));
+    let references = ranges.flat_map(|range| find_references(&SqlQuery::new(script.dialect(), tokens.text(range))));
+    let paths: BTreeSet<String> = references.filter(|reference| reference.is_string).map(|reference| reference.name).collect();
+    paths.into_iter().collect()
+}
+
 /// Returns the index of the last token of the CTE whose name is at `index`.
 fn find_cte_end(tokens: &SqlTokens<'_>, index: usize) -> Option<usize> {
     tokens.name(index)?;
@@ -97,9 +110,10 @@ fn find_cte_end(tokens: &SqlTokens<'_>, index: usize) -> Option<usize> {
     tokens.closer(next + words + 1)
 }
 
-/// Reads a dotted name, unless it is that of a function.
+/// Reads a string of the default dialect, or a dotted name unless it is that of a function.
 fn read_reference(tokens: &SqlTokens<'_>, start: usize) -> Option<TableReference> {
-    let mut parts = vec![tokens.name(start)?];
+    let is_string = tokens.dialect == SqlDialect::Sheaf && tokens.kind(start) == Some(TokenKind::Text);
+    let mut parts = vec![if is_string { tokens.value(start) } else { tokens.name(start)? }];
     let mut end = start + 1;
     while tokens.matches(end, ".") {
         parts.push(tokens.name(end + 1)?);
@@ -108,6 +122,7 @@ fn read_reference(tokens: &SqlTokens<'_>, start: usize) -> Option<TableReference
     (!tokens.matches(end, "(")).then(|| TableReference {
         name: parts.join("."),
         has_quoted_dot: parts.iter().skip(1).any(|part| part.contains('.')),
+        is_string,
         bytes: tokens.bytes(start..end),
         tokens: start..end,
     })
