@@ -21,8 +21,6 @@ use super::{BatchIterator, FileInput, MAX_RECORD_BYTES, RowFormat, batch_rows, u
 use crate::text::MAX_COLUMNS;
 use crate::types;
 
-/// The minimum number of bytes to buffer in one refill.
-const READ_CHUNK_BYTES: usize = 1 << 20;
 /// The size of input at which a batch is finished.
 const BATCH_BYTES: usize = 64 << 20;
 /// The deepest nesting of objects in a record. Flattening recurses once per level.
@@ -170,8 +168,7 @@ impl JsonBatchReader {
                                 (self.buffer, self.offset) = (text, 0);
                                 continue;
                             }
-                            // The buffer may end in the middle of such a literal, so read more input.
-                            None if !self.is_eof && single_object::ends_with_partial_literal(rest) => {}
+                            None if !self.is_eof && is_cut_short(rest) => {}
                             None => return Err(message_without_position(&error)),
                         }
                     }
@@ -208,7 +205,7 @@ impl JsonBatchReader {
         if self.buffer.len() > MAX_RECORD_BYTES {
             return Err(format!("the record is longer than {} GiB; write one record per row", MAX_RECORD_BYTES >> 30));
         }
-        let target_len = (2 * self.buffer.len()).clamp(READ_CHUNK_BYTES, MAX_RECORD_BYTES + 1);
+        let target_len = (2 * self.buffer.len()).clamp(1, MAX_RECORD_BYTES + 1);
         while self.buffer.len() < target_len {
             let chunk = self.file.fill_buf().map_err(|error| error.to_string())?;
             if chunk.is_empty() {
@@ -221,6 +218,14 @@ impl JsonBatchReader {
         }
         Ok(())
     }
+}
+
+/// Returns whether more input may complete the record with which a buffer starts. The parser takes a part of a number or
+/// of a literal, such as `1.` or `-Inf`, for a syntax error, so the buffer's last word is left out.
+fn is_cut_short(buffer: &[u8]) -> bool {
+    let word = buffer.iter().rev().take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.'));
+    let mut records = serde_json::Deserializer::from_slice(&buffer[..buffer.len() - word.count()]).into_iter::<JsonObject<'_>>();
+    records.next().is_none_or(|record| record.is_err_and(|error| error.is_eof()))
 }
 
 /// Returns the error message without its line and column, which are relative to the start of the record.
@@ -433,7 +438,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Vec<String>, String> {
-        let file = std::io::Cursor::new(text.as_bytes().to_vec());
+        let file = std::io::BufReader::new(std::io::Cursor::new(text.as_bytes().to_vec()));
         let batch = JsonFormat.read_batches(Box::new(file), None)?.next().unwrap()?;
         let column = |(field, column): (&Arc<arrow::datatypes::Field>, &ArrayRef)| {
             let values: Vec<&str> = column.as_string::<i32>().iter().map(|value| value.unwrap_or("∅")).collect();
@@ -475,7 +480,7 @@ mod tests {
 
     #[test]
     fn records_longer_than_the_read_buffer_are_decoded() {
-        let long = "x".repeat(3 * READ_CHUNK_BYTES);
+        let long = "x".repeat(3 << 20);
         let text = format!("{{\"a\": \"{long}\"}}\n{{\"a\": \"y\"}}");
         assert_eq!(read(&text).unwrap(), [format!("a {long}|y")]);
     }

@@ -187,12 +187,6 @@ pub(super) fn replace_non_finite_literals(text: &[u8]) -> Option<Vec<u8>> {
     (copied_until > 0).then_some(output)
 }
 
-/// Returns whether the buffer ends with an incomplete `NaN`, `Infinity` or `-Infinity`.
-pub(super) fn ends_with_partial_literal(text: &[u8]) -> bool {
-    ["NaN", "-Infinity"].iter().any(|literal| (1..literal.len()).any(|length| text.ends_with(&literal.as_bytes()[..length])))
-        || (1..8).any(|length| text.ends_with(&b"Infinity"[..length]))
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
@@ -241,8 +235,5 @@ mod tests {
         let expected = r#"{"a":null,"NaN":"\"NaN","b":["-Infinity","Infinity",-1]}"#;
         assert_eq!(String::from_utf8(replace_non_finite_literals(text).unwrap()).unwrap(), expected);
         assert_eq!(replace_non_finite_literals(br#"{"a":"NaN"}"#), None);
-        assert!(
-            ends_with_partial_literal(b"[1,Na") && ends_with_partial_literal(b"-Inf") && !ends_with_partial_literal(b"{\"a\":1")
-        );
     }
 }
