@@ -78,6 +78,31 @@ class Tables(IcebergCase):
             metadata["properties"]["schema.name-mapping.default"] = json.dumps([s | {"fields": [a]}, b])
         self.assert_rejected(table.metadata_location, "name mapping", "SELECT b FROM t")
 
+    def test_a_partition_value_precedes_the_name_mapping(self):
+        # The expected rows are those of "Column Projection" in the specification.
+        rows = pa.table({"id": [1, 2], "region": ["eu"] * 2, "address": [{"zip": 7, "land": "de"}] * 2})
+        table = self.create("projected", rows, ["region", "address.land"])
+        [(_, file)] = list_data_files(table)
+        path = local_path(file["file_path"])
+        schema = pq.read_schema(path)
+        with edit_metadata(table) as metadata:
+            metadata["properties"]["schema.name-mapping.default"] = table.schema().name_mapping.model_dump_json()
+
+        only_zip = pa.struct([schema.field("address").type.field("zip")])
+        without_land = pa.schema([*list(schema)[:2], schema.field("address").with_type(only_zip)])
+        migrated = {"id": [1, 2], "region": ["EU", None], "address": [{"land": "DE", "zip": 7}] * 2}
+        for stored in [pa.table(migrated), pa.Table.from_pylist(rows.to_pylist(), without_land)]:
+            pq.write_table(stored, path)
+            found = self.read(table.metadata_location, "SELECT * FROM t WHERE region = 'eu' AND address.land = 'de'")
+            self.assertCountEqual(found.to_pylist(), rows.to_pylist())
+
+        flat = self.create("flat", rows.drop_columns("address"), ["region"])
+        with edit_metadata(flat) as metadata:
+            metadata["properties"]["schema.name-mapping.default"] = flat.schema().name_mapping.model_dump_json()
+        pq.write_table(pa.table(migrated), local_path(list_data_files(flat)[0][1]["file_path"]))
+        found = self.read(flat.metadata_location, "SELECT region FROM t WHERE region = 'eu'")
+        self.assertEqual(found["region"].to_pylist(), ["eu", "eu"])
+
     def test_deletes_apply_by_file_and_sequence_number(self):
         table = self.create("deletes", training_rows(0, 10))
         table.append(training_rows(10, 20))

@@ -89,12 +89,25 @@ pub struct SnapshotFile {
     /// The canonical location.
     pub location: String,
     /// The values that all rows share, by current column name. That of a column which is not a partition column applies
-    /// if the file lacks the column.
+    /// unless the file has the column's field ID.
     pub partition_values: BTreeMap<String, ScalarValue>,
+    /// The same for the fields of structs.
+    pub nested_partition_values: Vec<NestedPartitionValue>,
     /// The deleted rows. They may overlap.
     pub deletes: Vec<SnapshotDelete>,
     /// The number of distinct rows in `deletes`, if the metadata has it.
     pub deleted_rows: Option<u64>,
+}
+
+/// The value that a field of a struct has in all rows of a file.
+#[derive(Debug)]
+pub struct NestedPartitionValue {
+    /// The field ID.
+    pub id: i32,
+    /// The current names of the column and of the fields that lead to the field.
+    pub path: Vec<String>,
+    /// The value, which may be null.
+    pub value: ScalarValue,
 }
 
 /// A set of deleted rows of one data file.

@@ -86,15 +86,18 @@ pub enum TextCompression {
     Bzip2,
     /// xz.
     Xz,
+    /// A ZIP archive with one data file.
+    Zip,
 }
 
 impl TextCompression {
     /// Each format with its name and its magic bytes.
-    const ALL: [(TextCompression, &'static str, &'static [u8]); 4] = [
+    const ALL: [(TextCompression, &'static str, &'static [u8]); 5] = [
         (TextCompression::Gzip, "gzip", b"\x1f\x8b"),
         (TextCompression::Zstd, "zstd", b"\x28\xb5\x2f\xfd"),
         (TextCompression::Bzip2, "bzip2", b"BZh"),
         (TextCompression::Xz, "xz", b"\xfd7zXZ\0"),
+        (TextCompression::Zip, "zip", b"PK\x03\x04"),
     ];
 
     /// Detects the compression from a file's magic bytes.
@@ -230,6 +233,9 @@ pub struct ParquetRewrite {
     /// The values of the table's columns that the file lacks, unless they are null.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub constants: BTreeMap<String, ColumnConstant>,
+    /// The paths and the values of the fields of structs that are constant in the file. Only a conversion applies them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nested_constants: Vec<(Vec<String>, Option<ColumnConstant>)>,
     /// Whether the file's readers apply these changes. Otherwise it is converted to an Arrow stream that has them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_in_place: bool,

@@ -211,6 +211,7 @@ fn describe_file(entry: &DeltaDataFile, partitions: &[SnapshotColumn], table: &U
     Ok(SnapshotFile {
         location,
         partition_values,
+        nested_partition_values: Vec::new(),
         deletes,
         deleted_rows: entry.deletion_vector.as_ref().map(|vector| vector.rows),
     })

@@ -14,9 +14,7 @@ mod schema;
 mod skipping;
 mod values;
 
-use std::collections::BTreeMap;
-
-use datafusion::common::ScalarValue;
+use arrow::datatypes::DataType;
 use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
@@ -27,7 +25,7 @@ use sheaf_table_spec::table_version::{TableVersion, unavailable_version};
 
 use crate::schema_tasks::TaskRunner;
 use crate::schema_workers::InferenceContext;
-use crate::snapshot::{FilterPlanner, SnapshotFile, TableSnapshot};
+use crate::snapshot::{FilterPlanner, NestedPartitionValue, SnapshotFile, TableSnapshot};
 use deletes::DeleteIndex;
 use locations::TableLocations;
 pub use locations::find_table_directory;
@@ -36,8 +34,9 @@ pub(crate) use manifests::ManifestTask;
 use manifests::{FileContent, FileStatistics, ManifestEntry, ManifestReference};
 use metadata::{SnapshotMetadata, TableMetadata};
 pub use rest::list_catalog_tables;
-use schema::PrimitiveColumns;
+use schema::{PrimitiveColumns, PrimitiveFields};
 use skipping::MetadataPruner;
+use values::PrimitiveType;
 
 /// Returns the version that a table selects. No manifest is read.
 pub(crate) async fn resolve_version(
@@ -79,12 +78,14 @@ pub(crate) async fn read_snapshot(
     let (data_files, delete_files): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.content == FileContent::Data);
     let delete_index = DeleteIndex::new(&delete_files, &metadata.partition_specs, &locations)?;
 
+    let primitive_fields = selected.schema.list_primitive_fields();
     let mut files = Vec::with_capacity(data_files.len());
     for entry in &data_files {
         entry.check_readable("parquet")?;
         let (deletes, deleted_rows) = delete_index.find_deletes(entry)?;
-        let partition_values = decode_partition(entry, &metadata, &primitive_columns).map_err(invalid)?;
-        files.push(SnapshotFile { location: locations.resolve(&entry.path)?, partition_values, deletes, deleted_rows });
+        let mut file = SnapshotFile { location: locations.resolve(&entry.path)?, deletes, deleted_rows, ..Default::default() };
+        add_partition_values(&mut file, entry, &metadata, &primitive_columns, &primitive_fields).map_err(invalid)?;
+        files.push(file);
     }
     Ok(TableSnapshot { version: selected.version, root: locations.root, columns, files, statistics: None })
 }
@@ -156,24 +157,36 @@ async fn read_entries(
     Ok(entries)
 }
 
-/// Returns the values of a data file's identity partitions, by current column name.
-fn decode_partition(
+/// Gives a data file the values of its identity partitions.
+fn add_partition_values(
+    file: &mut SnapshotFile,
     entry: &ManifestEntry,
     metadata: &TableMetadata,
     columns: &PrimitiveColumns,
-) -> Result<BTreeMap<String, ScalarValue>, String> {
+    nested_fields: &PrimitiveFields,
+) -> Result<(), String> {
     let spec = partitions::find_spec(&metadata.partition_specs, entry.spec_id);
     let spec = spec.ok_or_else(|| format!("the Iceberg metadata lacks partition spec {} of {}", entry.spec_id, entry.path))?;
-    let mut values = BTreeMap::new();
     for (position, field) in spec.fields.iter().enumerate().filter(|(_, field)| field.is_identity()) {
-        // The source may be a nested field or a dropped column.
-        let Some((name, primitive)) = field.source_id.and_then(|id| columns.get(&id)) else { continue };
-        let value = entry.partition.get(&field.id(position)).and_then(|value| match value {
-            Some(bytes) => primitive.decode_binary(bytes),
-            None => primitive.null_value(),
-        });
-        let invalid = || format!("the Iceberg manifest has no valid value of partition column `{name}` for {}", entry.path);
-        values.insert(name.clone(), value.ok_or_else(invalid)?);
+        let decode = |name: &str, primitive: &PrimitiveType| {
+            let value = entry.partition.get(&field.id(position)).and_then(|value| match value {
+                Some(bytes) => primitive.decode_binary(bytes),
+                None => primitive.null_value(),
+            });
+            value
+                .ok_or_else(|| format!("the Iceberg manifest has no valid value of partition column `{name}` for {}", entry.path))
+        };
+        // The source may have been dropped.
+        let Some(id) = field.source_id else { continue };
+        if let Some((name, primitive)) = columns.get(&id) {
+            file.partition_values.insert(name.clone(), decode(name, primitive)?);
+        } else if let Some((path, primitive)) = nested_fields.get(&id) {
+            // A nested UUID is read as bytes.
+            let is_uuid = matches!(primitive.0, DataType::FixedSizeBinary(_));
+            let bytes = PrimitiveType(DataType::Binary);
+            let value = decode(&path.join("."), if is_uuid { &bytes } else { primitive })?;
+            file.nested_partition_values.push(NestedPartitionValue { id, path: path.clone(), value });
+        }
     }
-    Ok(values)
+    Ok(())
 }

@@ -17,6 +17,9 @@ use crate::types::{self, ColumnSpec};
 /// The names and types of the top-level columns that are not nested, by field ID.
 pub(super) type PrimitiveColumns = BTreeMap<i32, (String, PrimitiveType)>;
 
+/// The paths and types of the fields of structs that are not nested themselves, by field ID.
+pub(super) type PrimitiveFields = BTreeMap<i32, (Vec<String>, PrimitiveType)>;
+
 /// The names that fields have in files without field IDs, by field ID.
 type NameMapping = HashMap<i32, Vec<String>>;
 
@@ -80,6 +83,21 @@ impl TableSchema {
 
     pub(super) fn list_primitive_columns(&self) -> PrimitiveColumns {
         self.fields.iter().filter_map(|field| Some((field.id, (field.name.clone(), field.field_type.to_primitive()?)))).collect()
+    }
+
+    /// Returns the nested fields that can be the source of a partition. Those in lists and maps cannot.
+    pub(super) fn list_primitive_fields(&self) -> PrimitiveFields {
+        let mut primitives = PrimitiveFields::new();
+        let mut pending: Vec<(Vec<String>, &SchemaField)> = self.fields.iter().map(|field| (Vec::new(), field)).collect();
+        while let Some((mut path, field)) = pending.pop() {
+            path.push(field.name.clone());
+            if let FieldType::Struct { fields } = &field.field_type {
+                pending.extend(fields.iter().map(|child| (path.clone(), child)));
+            } else if let Some(primitive) = field.field_type.to_primitive().filter(|_| path.len() > 1) {
+                primitives.insert(field.id, (path, primitive));
+            }
+        }
+        primitives
     }
 }
 

@@ -4,6 +4,7 @@
 //! column stays in old files, possibly under the name that another column has today.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Fields};
 use parquet::arrow::{PARQUET_FIELD_ID_META_KEY, parquet_to_arrow_schema};
@@ -22,6 +23,19 @@ pub(super) struct FileMapping {
     pub(super) missing_columns: Vec<usize>,
     /// Whether DataFusion cannot adapt a struct to the table's type.
     pub(super) needs_conversion: bool,
+    /// The field IDs of the files' columns and of the fields of their structs.
+    pub(super) stored_ids: Arc<HashSet<i32>>,
+}
+
+impl FileMapping {
+    /// Leaves out the stored column that has this name in the table.
+    pub(super) fn exclude_column(&mut self, name: &str) {
+        let stored_name =
+            self.rewrite.column_mapping.iter().find(|(_, current)| *current == name).map(|(stored, _)| stored.clone());
+        let stored_name = stored_name.unwrap_or_else(|| name.to_owned());
+        self.rewrite.column_mapping.remove(&stored_name);
+        self.rewrite.excluded_columns.insert(stored_name);
+    }
 }
 
 /// Maps the columns of a file to the stored columns of a table, or explains why that is not possible.
@@ -39,7 +53,11 @@ pub(super) fn map_file(file: &ParquetFile, columns: &[SnapshotField]) -> Result<
     }
 
     let current_names: HashSet<&String> = columns.iter().map(|column| &column.name).collect();
-    let mut mapping = FileMapping { missing_columns: find_missing(&matches, columns), ..FileMapping::default() };
+    let mut mapping = FileMapping {
+        missing_columns: find_missing(&matches, columns),
+        stored_ids: Arc::new(list_ids(&fields)),
+        ..FileMapping::default()
+    };
     for ((field, declared), index) in fields.iter().zip(file.schema().fields()).zip(matches) {
         let name = field.name();
         let Some(column) = index.map(|index| &columns[index]) else {
@@ -62,6 +80,17 @@ pub(super) fn map_file(file: &ParquetFile, columns: &[SnapshotField]) -> Result<
 
 fn find_id(field: &Field) -> Option<i32> {
     field.metadata().get(PARQUET_FIELD_ID_META_KEY)?.parse().ok()
+}
+
+fn list_ids(fields: &Fields) -> HashSet<i32> {
+    let mut ids = HashSet::new();
+    for field in fields {
+        ids.extend(find_id(field));
+        if let DataType::Struct(children) = field.data_type() {
+            ids.extend(list_ids(children));
+        }
+    }
+    ids
 }
 
 /// Returns the index among the table's fields of each field of a file.

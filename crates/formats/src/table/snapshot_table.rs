@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::ScalarValue;
+use datafusion::common::{DataFusionError, ScalarValue};
 use futures::TryStreamExt;
 use parquet::schema::types::TypePtr;
 use sheaf_storage::error::DataError;
@@ -25,7 +25,7 @@ use crate::deleted_rows::DeletedRowsTask;
 use crate::parquet_file::{FooterSummary, ParquetFile};
 use crate::schema_tasks::TaskRunner;
 use crate::schema_workers::InferenceContext;
-use crate::snapshot::{SnapshotDelete, SnapshotField, SnapshotFile, TableSnapshot, encode_constant};
+use crate::snapshot::{NestedPartitionValue, SnapshotDelete, SnapshotField, SnapshotFile, TableSnapshot, encode_constant};
 use crate::source::DatasetSource;
 use crate::types::{self, ColumnSpec};
 
@@ -144,10 +144,29 @@ async fn map_files(
     let footers = FooterSummary::read(context, files, map).await?;
 
     let columns = snapshot.stored_columns();
+    let index_by_name: HashMap<&String, usize> = columns.iter().map(|column| &column.name).zip(0..).collect();
     for (mapping, file) in mappings.iter_mut().zip(&snapshot.files) {
         for &index in &mapping.missing_columns {
             if let Some(value) = file.partition_values.get(&columns[index].name).or(fields[index].initial_default.as_ref()) {
                 add_constant(&mut mapping.rewrite, &columns[index], value, &file.location)?;
+            }
+        }
+        // In Iceberg's "Column Projection", a partition value yields only to a field ID, and not to the name mapping.
+        for (name, value) in &file.partition_values {
+            if let Some(&index) = index_by_name.get(name)
+                && !mapping.missing_columns.contains(&index)
+                && fields[index].id.is_some_and(|id| !mapping.stored_ids.contains(&id))
+            {
+                mapping.exclude_column(name);
+                add_constant(&mut mapping.rewrite, &columns[index], value, &file.location)?;
+            }
+        }
+        for NestedPartitionValue { id, path, value } in &file.nested_partition_values {
+            if !mapping.stored_ids.contains(id) {
+                let constant = (!value.is_null()).then(|| encode_constant(value, &types::name(&value.data_type()))).transpose();
+                let constant = constant.map_err(|error| invalid_value_error(&path.join("."), &error, &file.location))?;
+                mapping.rewrite.nested_constants.push((path.clone(), constant));
+                mapping.needs_conversion = true;
             }
         }
     }
@@ -157,12 +176,15 @@ async fn map_files(
 fn add_constant(rewrite: &mut ParquetRewrite, column: &ColumnSpec, value: &ScalarValue, location: &str) -> Result<(), DataError> {
     // No query can read a column of an unsupported type.
     if !value.is_null() && types::parse(&column.kind).is_some() {
-        let constant = encode_constant(value, &column.kind).map_err(|error| {
-            DataError::input(location, format!("invalid value of column `{}`: {}", column.name, error.strip_backtrace()))
-        })?;
+        let constant =
+            encode_constant(value, &column.kind).map_err(|error| invalid_value_error(&column.name, &error, location))?;
         rewrite.constants.insert(column.name.clone(), constant);
     }
     Ok(())
+}
+
+fn invalid_value_error(column: &str, error: &DataFusionError, location: &str) -> DataError {
+    DataError::input(location, format!("invalid value of column `{column}`: {}", error.strip_backtrace()))
 }
 
 fn add_deletes(
