@@ -25,9 +25,12 @@ mod quote_rewriter;
 mod quote_scanner;
 mod quote_style;
 mod sniff;
+#[cfg(test)]
+mod tests;
 mod timestamp_parser;
 mod type_inference;
 pub(crate) mod value;
+pub(crate) mod zip_archive;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -483,9 +486,9 @@ pub(crate) async fn add_error_hint(
         let file = files.iter().find(is_failed_file)?;
         let (_, head) = decode::detect_decoding(&file.open(stores).ok()?, options, "").await.ok()?;
         let skip = file.decoding.as_ref().map_or(0, |decoding| decoding.skip_lines);
-        let (line, is_blank) = dialect::first_ragged_line(&head.text, skip, options)?;
-        if is_blank {
-            return Some(format!("line {line} contains only whitespace; remove it"));
+        let (line, is_invisible) = dialect::first_ragged_line(&head.text, skip, options)?;
+        if is_invisible {
+            return Some(format!("line {line} contains only control characters; remove it"));
         }
         let lines_hint = "to read each line as one value, such as a basket of items, set `format: text` in a job file";
         dialect::ragged_rows_hint(&head, options, options.delimiter.map_or(b',', |delimiter| delimiter as u8))

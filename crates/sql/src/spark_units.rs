@@ -3,6 +3,9 @@
 //! A pass on the workers counts the rows of each run of records. The runs are the same whether a file is read as a whole or
 //! in ranges, because both are read in the same chunks.
 
+#[cfg(test)]
+mod tests;
+
 use std::ops::Range;
 use std::sync::Arc;
 

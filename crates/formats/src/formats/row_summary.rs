@@ -25,7 +25,7 @@ use crate::text::{DetectedDecoding, MAX_COLUMNS, TypeInference, is_long_integer}
 use crate::{types, vectors};
 
 /// The extensions of compressed files, which cannot be read from the middle.
-const COMPRESSED_EXTENSIONS: [&str; 4] = [".gz", ".zst", ".bz2", ".xz"];
+const COMPRESSED_EXTENSIONS: [&str; 5] = [".gz", ".zst", ".bz2", ".xz", ".zip"];
 /// The numbers of bytes at the start of an Avro file that are searched, one after the other, for the end of its header.
 const AVRO_HEADER_WINDOWS: [u64; 2] = [64 << 10, 4 << 20];
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use sheaf_errors::JobError;
 use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::{self, StoreRegistry, TableFileListing};
 use sheaf_table_spec::read_rules::ReadRules;
 use sheaf_table_spec::{TableFormat, TableSpec};
@@ -15,6 +16,7 @@ use super::listing::ListedObjects;
 use super::spark_listing;
 use crate::iceberg;
 use crate::table_logs::{self, LoggedTable, TableLogKind};
+use crate::text::zip_archive::{find_data_file, is_documentation};
 use magic_bytes::detect_by_content;
 use unsupported::find_unsupported;
 
@@ -148,9 +150,12 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     // The path is a single file.
     if listed_files.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(to_job_error)?.is_some() {
         let name = single_file_name(base, &root);
-        let format = match can_detect && !name.contains('.') {
-            true => detect_by_content(stores, &[&root]).await?,
-            false => None,
+        let format = if can_detect && !name.contains('.') {
+            detect_by_content(stores, &[&root]).await?
+        } else if can_detect && is_archive(&name) && format_from_extension(&name, table.rules).is_none() {
+            Some(Box::pin(detect_in_archive(stores, &root, table.rules, job_path)).await?)
+        } else {
+            None
         };
         let format = format.map_or_else(|| detect_format(&[&name], table, job_path), Ok)?;
         let logged_table = find_enclosing_table(stores, &root, format).await?;
@@ -167,7 +172,9 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     let relative_path = |location: &str| Some(location.strip_prefix(root.as_str())?.trim_start_matches('/').to_owned());
     // Hive and other tools write files without an extension. Their content decides if no other file has a known format.
     let has_known_format = |path: String| {
-        is_table_file(&path, matcher.as_ref(), None, table.rules) && format_from_extension(&path, table.rules).is_some()
+        is_table_file(&path, matcher.as_ref(), None, table.rules)
+            && format_from_extension(&path, table.rules).is_some()
+            && !is_archive(&path)
     };
     let mut format = table.format;
     if can_detect && !listed_files.iter().filter_map(|file| relative_path(file)).any(has_known_format) {
@@ -210,6 +217,8 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
         listed_files.into_iter().filter_map(|l| relative_path(&l).map(|p| (l, p))).partition(|(_, path)| is_selected(path));
     // In a directory with several formats, the less likely ones are often metadata, such as `schema.json` or `notes.xlsx`.
     let rank = |path: &str| match format_from_extension(path, table.rules) {
+        // An archive often lies beside the file that was extracted from it.
+        _ if matcher.is_none() && table.spark.is_none() && table.format != Some(TableFormat::Files) && is_archive(path) => 4,
         _ if matcher.is_some() || table.format.is_some() => 0,
         Some(TableFormat::Parquet | TableFormat::Csv) => 0,
         Some(TableFormat::Orc) => 2,
@@ -338,14 +347,6 @@ fn is_table_file(path: &str, matcher: Option<&glob::Pattern>, format: Option<Tab
     is_selected && !is_hidden(path, rules)
 }
 
-/// Returns whether a file is documentation, such as `README.txt` or `LICENSE.txt`.
-fn is_documentation(path: &str) -> bool {
-    let name = file_name(path).to_ascii_lowercase();
-    ["readme", "license", "licence", "copying", "notice", "changelog"]
-        .iter()
-        .any(|prefix| name.starts_with(prefix) && name.ends_with(".txt"))
-}
-
 fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
@@ -420,7 +421,32 @@ fn format_from_extension(path: &str, rules: ReadRules) -> Option<TableFormat> {
     let is_legacy_extension = ["parquet", "pq", "csv", "tsv", "txt"]
         .iter()
         .any(|extension| name.to_ascii_lowercase().ends_with(&format!(".{extension}")));
-    TableFormat::from_file_name(name).filter(|_| rules.detects_options() || is_legacy_extension)
+    // An archive can hold the formats that can be compressed. Sheaf writes none, so `from_file_name` does not know it.
+    let format = match name.rsplit_once('.').filter(|_| is_archive(name)) {
+        Some((stem, _)) => TableFormat::from_file_name(&format!("{stem}.gz")),
+        None => TableFormat::from_file_name(name),
+    };
+    format.filter(|_| rules.detects_options() || is_legacy_extension)
+}
+
+fn is_archive(path: &str) -> bool {
+    path.rsplit_once('.').is_some_and(|(_, extension)| extension.eq_ignore_ascii_case("zip"))
+}
+
+/// Returns the format that the name of an archive's data file indicates.
+async fn detect_in_archive(
+    stores: &StoreRegistry,
+    location: &str,
+    rules: ReadRules,
+    job_path: &str,
+) -> Result<TableFormat, DataError> {
+    let archive = PinnedFile::pin(stores, location, String::new()).await?.open(stores)?;
+    let name = find_data_file(&archive).await?.name;
+    format_from_extension(&format!("{name}.zip"), rules).ok_or_else(|| {
+        let error =
+            JobError::at(job_path, format!("{name} in the archive {location} does not have the extension of a text format"));
+        error.hint("extract it first; if it is text, set the table's `format`").into()
+    })
 }
 
 /// Returns the table's declared format, or the one format that all file extensions indicate.
@@ -428,7 +454,8 @@ fn detect_format(names: &[&str], table: &TableSpec, job_path: &str) -> Result<Ta
     if let Some(format) = table.format {
         return Ok(format);
     }
-    if let Some(error) = find_unsupported(names.iter().copied(), job_path) {
+    let without_format = names.iter().copied().filter(|name| format_from_extension(name, table.rules).is_none());
+    if let Some(error) = find_unsupported(without_format, job_path) {
         return Err(error);
     }
     let formats: BTreeSet<_> = names.iter().map(|name| format_from_extension(name, table.rules)).collect();

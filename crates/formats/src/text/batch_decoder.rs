@@ -207,7 +207,7 @@ impl CsvBatchDecoder {
         let builder = reader_builder(Arc::clone(&self.file_schema), &self.options)
             .with_batch_size(self.batch_rows)
             .with_projection(self.projection.clone());
-        self.fallback = Some(FieldDecoder::new(builder, &self.options, self.options.header));
+        self.fallback = Some(FieldDecoder::new(builder, self.file_schema.fields().len(), &self.options, self.options.header));
     }
 }
 

@@ -154,20 +154,20 @@ fn guess_record_start(window: &[u8], options: &CsvOptions) -> Option<usize> {
 }
 
 /// A part of a file's text that begins at the start of a record.
-struct TextSpan {
-    text: BoxStream<'static, Result<Bytes, DataError>>,
+pub(super) struct TextSpan {
+    pub(super) text: BoxStream<'static, Result<Bytes, DataError>>,
     /// The position of the span in the file's text.
-    start: u64,
+    pub(super) start: u64,
     /// Whether the span includes the start of the file.
-    is_first: bool,
+    pub(super) is_first: bool,
     /// Whether the span includes the end of the file.
-    is_last: bool,
+    pub(super) is_last: bool,
     /// Whether the quotes may be of another style than the options say.
-    detects_style: bool,
+    pub(super) detects_style: bool,
 }
 
 /// Decodes `threads` blocks at a time. Returns their summary, and the number of bytes that are left for the next span.
-async fn read_blocks(
+pub(super) async fn read_blocks(
     TextSpan { text, start, is_first, is_last, detects_style }: TextSpan,
     object: &PinnedObject,
     options: &CsvOptions,

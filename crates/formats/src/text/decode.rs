@@ -1,6 +1,6 @@
 //! Decompression and character decoding: converts the bytes of a file to UTF-8 text that begins at its header.
 //!
-//! It supports gzip, Zstandard, bzip2 and xz, and the character encodings of `encoding_rs`.
+//! It supports gzip, Zstandard, bzip2, xz and ZIP, and the character encodings of `encoding_rs`.
 
 use std::io;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
 use super::quote_rewriter::QuoteRewriter;
-use super::{column_alignment, magic_bytes};
+use super::{column_alignment, magic_bytes, zip_archive};
 
 /// The size of the chunks of decoded text.
 const TEXT_CHUNK_BYTES: usize = 1 << 20;
@@ -48,7 +48,11 @@ pub(super) async fn detect_decoding(
     };
     let raw = read_head(decoded_text(object, &decoding)).await?;
     if let Some(description) = magic_bytes::describe_non_text_file(&raw.text) {
-        return Err(DataError::input(&object.file().location, format!("the file is {description}")));
+        let message = match decoding.compression {
+            Some(TextCompression::Zip) => "the file in the ZIP archive is not a text table; extract it first".to_owned(),
+            _ => format!("the file is {description}"),
+        };
+        return Err(DataError::input(&object.file().location, message));
     }
     let encoding = declared_encoding.unwrap_or_else(|| detect_encoding(&raw.text));
     if encoding == UTF_8 {
@@ -113,9 +117,23 @@ fn decompress_and_transcode(object: &PinnedObject, decoding: &FileDecoding) -> B
     if *decoding == (FileDecoding { dates: decoding.dates, ..FileDecoding::default() }) {
         return bytes;
     }
-    let bytes = StreamReader::new(bytes.map_err(io::Error::other));
+    let bytes = match decoding.compression {
+        Some(TextCompression::Zip) => zip_archive::extract(object.clone()),
+        _ => bytes.map_err(io::Error::other).boxed(),
+    };
+    decode_chunks(bytes, object.file(), decoding, TEXT_CHUNK_BYTES)
+}
+
+/// Converts the bytes of a file, or those extracted from an archive, to text. It converts `chunk_bytes` at a time.
+pub(super) fn decode_chunks(
+    bytes: BoxStream<'static, io::Result<Bytes>>,
+    file: &PinnedFile,
+    decoding: &FileDecoding,
+    chunk_bytes: usize,
+) -> BoxStream<'static, Result<Bytes, DataError>> {
+    let bytes = StreamReader::new(bytes);
     let bytes: Pin<Box<dyn AsyncRead + Send>> = match decoding.compression {
-        None => Box::pin(bytes),
+        None | Some(TextCompression::Zip) => Box::pin(bytes),
         Some(TextCompression::Gzip) => {
             let mut members = GzipDecoder::new(bytes);
             // A compressed file may be a concatenation of several members, frames or streams.
@@ -149,7 +167,8 @@ fn decompress_and_transcode(object: &PinnedObject, decoding: &FileDecoding) -> B
         },
         lines_to_skip: decoding.skip_lines,
         quote_rewriter: decoding.quote_rewrite.map(QuoteRewriter::new),
-        file: object.file().clone(),
+        file: file.clone(),
+        chunk_bytes,
         is_eof: false,
     };
     stream::try_unfold(state, |mut state| async move { Ok(state.next().await?.map(|chunk| (chunk, state))) }).boxed()
@@ -170,14 +189,15 @@ struct DecodeStream {
     lines_to_skip: u32,
     quote_rewriter: Option<QuoteRewriter>,
     file: PinnedFile,
+    chunk_bytes: usize,
     is_eof: bool,
 }
 
 impl DecodeStream {
     async fn next(&mut self) -> Result<Option<Bytes>, DataError> {
         while !self.is_eof {
-            let mut chunk = Vec::with_capacity(TEXT_CHUNK_BYTES);
-            while chunk.len() < TEXT_CHUNK_BYTES {
+            let mut chunk = Vec::with_capacity(self.chunk_bytes);
+            while chunk.len() < self.chunk_bytes {
                 if self.bytes.read_buf(&mut chunk).await.map_err(|e| self.to_data_error(e))? == 0 {
                     self.is_eof = true;
                     break;

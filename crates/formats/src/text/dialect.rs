@@ -7,6 +7,7 @@ use sheaf_table_spec::CsvOptions;
 
 use super::BOM;
 use super::decode::FileHead;
+use super::field_decoder::is_blank;
 use super::quote_style::rewrite_head;
 use crate::hive_paths;
 
@@ -166,14 +167,29 @@ pub(super) fn split_plain_records<'a>(text: &'a [u8], options: &CsvOptions) -> O
     is_plain.then_some(ends.map(move |end| &text[std::mem::replace(&mut start, end + 1)..end]).filter(|line| !line.is_empty()))
 }
 
+/// Returns the records of a text, without its blank lines.
+pub(super) fn read_records<'a>(
+    text: &'a [u8],
+    options: &CsvOptions,
+    delimiter: u8,
+) -> impl Iterator<Item = csv::ByteRecord> + use<'a> {
+    let records = flexible_reader(text, options, delimiter).into_byte_records().map_while(Result::ok);
+    records.filter(move |record| !is_blank_record(record, delimiter))
+}
+
+/// Returns whether a record is a blank line. An empty field of its own was written as `""`.
+pub(super) fn is_blank_record(record: &csv::ByteRecord, delimiter: u8) -> bool {
+    record.len() == 1 && !record.as_slice().is_empty() && is_blank(record.as_slice(), delimiter)
+}
+
 /// Returns the number of fields in each of the first records. The last record is left out if it may be truncated.
 fn record_widths(text: &[u8], is_truncated: bool, options: &CsvOptions, delimiter: u8) -> Vec<usize> {
     let mut widths: Vec<usize> = match split_plain_records(text, options) {
-        Some(lines) => lines.take(SAMPLE_RECORDS).map(|line| memchr::memchr_iter(delimiter, line).count() + 1).collect(),
-        None => {
-            let records = flexible_reader(text, options, delimiter).into_byte_records().map_while(Result::ok);
-            records.take(SAMPLE_RECORDS).map(|record| record.len()).collect()
+        Some(lines) => {
+            let records = lines.filter(|line| !is_blank(line, delimiter)).take(SAMPLE_RECORDS);
+            records.map(|line| memchr::memchr_iter(delimiter, line).count() + 1).collect()
         }
+        None => read_records(text, options, delimiter).take(SAMPLE_RECORDS).map(|record| record.len()).collect(),
     };
     if is_truncated && widths.len() < SAMPLE_RECORDS {
         widths.pop();
@@ -181,19 +197,19 @@ fn record_widths(text: &[u8], is_truncated: bool, options: &CsvOptions, delimite
     widths
 }
 
-/// Returns the line number of the first record whose width differs from the header's, and whether that line is only
-/// whitespace.
+/// Returns the line number of the first record whose width differs from the header's, and whether that line has only
+/// control characters.
 pub(super) fn first_ragged_line(text: &[u8], skip: u32, options: &CsvOptions) -> Option<(usize, bool)> {
     let (text, delimiter) = (skip_lines(text, skip), options.delimiter.map_or(b',', |delimiter| delimiter as u8));
-    let mut records = flexible_reader(text, options, delimiter).into_byte_records().map_while(Result::ok);
+    let mut records = read_records(text, options, delimiter);
     let width = records.next()?.len();
     let record = records.find(|record| record.len() != width)?;
     let offset = record.position()?.byte() as usize;
     // The position of a record includes the empty lines before it, so skip them.
     let offset = offset + text[offset..].iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
     // DOS programs end files with the byte 26 (Ctrl-Z).
-    let is_blank = record.len() == 1 && record.as_slice().iter().all(|byte| byte.is_ascii_whitespace() || *byte == 26);
-    Some((skip as usize + memchr::memchr_iter(b'\n', &text[..offset]).count() + 1, is_blank))
+    let is_invisible = !record.as_slice().is_empty() && record.len() == 1 && record.as_slice().iter().all(u8::is_ascii_control);
+    Some((skip as usize + memchr::memchr_iter(b'\n', &text[..offset]).count() + 1, is_invisible))
 }
 
 /// A record that looks like the real header, because it is wider than the lines before it.
@@ -209,7 +225,7 @@ struct HeaderCandidate {
 /// Finds the first record that is wider than the first one, if at least 90% of the records from there on have its
 /// width.
 fn find_header_candidate(head: &FileHead, options: &CsvOptions, delimiter: u8) -> Option<HeaderCandidate> {
-    let records = flexible_reader(&head.text, options, delimiter).into_byte_records().map_while(Result::ok).take(SAMPLE_RECORDS);
+    let records = read_records(&head.text, options, delimiter).take(SAMPLE_RECORDS);
     let records: Vec<(usize, usize)> =
         records.map(|record| (record.position().map_or(0, |offset| offset.byte() as usize), record.len())).collect();
     let first_width = records.first()?.1;
@@ -257,8 +273,7 @@ pub(super) fn partition_mismatch_warning(text: &[u8], options: &CsvOptions, name
         return None;
     }
     let delimiter = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
-    let row =
-        flexible_reader(text, options, delimiter).into_byte_records().map_while(Result::ok).nth(usize::from(options.header))?;
+    let row = read_records(text, options, delimiter).nth(usize::from(options.header))?;
     let number = |text: &str| text.parse::<f64>().ok();
     partitions.into_iter().find_map(|(name, partition_value)| {
         let value = std::str::from_utf8(row.get(names.iter().position(|value| value == name)?)?).ok()?.trim();
@@ -277,7 +292,7 @@ pub(super) fn partition_mismatch_warning(text: &[u8], options: &CsvOptions, name
 
 /// Returns whether the second record contains a number, and so is a data row and not a header.
 pub(super) fn second_record_is_data(text: &[u8], options: &CsvOptions, delimiter: u8) -> bool {
-    let second = flexible_reader(text, options, delimiter).into_byte_records().map_while(Result::ok).nth(1);
+    let second = read_records(text, options, delimiter).nth(1);
     second.is_some_and(|record| record.iter().any(is_number))
 }
 

@@ -4,6 +4,8 @@
 //! `Ã,©` pass that check as `é`, and become two invalid strings. arrow-csv only copies the bytes of string columns, so
 //! this decoder rejects them before anything reads them. DataFusion's CSV scan has the same bug, but it reads only file
 //! versions that have already passed type inference, which validates every field.
+//!
+//! It also skips [blank](is_blank) lines, which arrow-csv takes for records with too few fields.
 
 use std::sync::Arc;
 
@@ -14,7 +16,16 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use sheaf_table_spec::CsvOptions;
 
-use super::batch_rows;
+use super::quote_scanner::QuoteScanner;
+use super::{BOM, batch_rows};
+
+/// The number of bytes that are searched for a blank line at a time. A batch may end long before the text does.
+const SEARCH_BYTES: usize = 64 << 10;
+
+/// Returns whether a line has only spaces and tabs, and no delimiter. In a table of several columns, it is not a record.
+pub(super) fn is_blank(line: &[u8], delimiter: u8) -> bool {
+    line.iter().all(|byte| matches!(byte, b' ' | b'\t') && *byte != delimiter)
+}
 
 /// Arrow's push decoder, with validation of each field.
 pub(super) struct FieldDecoder {
@@ -22,11 +33,19 @@ pub(super) struct FieldDecoder {
     /// The number of records before the next batch, including the header.
     records_read: usize,
     has_comments: bool,
+    /// The delimiter, if the text has several columns, so that blank lines are skipped.
+    delimiter: Option<u8>,
+    /// The quoting state of the text that `inner` has consumed.
+    quotes: QuoteScanner,
+    has_started: bool,
+    /// The blanks with which the current line begins. They are held back until something else follows them.
+    indent: Vec<u8>,
 }
 
 /// Returns a decoder for these columns. `header` is true if the text begins with their names.
 pub(super) fn field_decoder(names: &[String], options: &CsvOptions, header: bool) -> FieldDecoder {
-    FieldDecoder::new(reader_builder(string_schema(names), options).with_batch_size(batch_rows(names.len())), options, header)
+    let builder = reader_builder(string_schema(names), options).with_batch_size(batch_rows(names.len()));
+    FieldDecoder::new(builder, names.len(), options, header)
 }
 
 /// Returns a schema of nullable strings.
@@ -49,12 +68,16 @@ pub(super) fn reader_builder(schema: SchemaRef, options: &CsvOptions) -> ReaderB
 }
 
 impl FieldDecoder {
-    /// Creates a decoder of string columns. `header` is true if the text begins with their names.
-    pub(super) fn new(builder: ReaderBuilder, options: &CsvOptions, header: bool) -> Self {
+    /// Creates a decoder of a text with this many string columns. `header` is true if the text begins with their names.
+    pub(super) fn new(builder: ReaderBuilder, columns: usize, options: &CsvOptions, header: bool) -> Self {
         Self {
             inner: builder.with_header(header).build_decoder(),
             records_read: usize::from(header),
             has_comments: options.comment.is_some(),
+            delimiter: (columns > 1).then(|| options.delimiter.map_or(b',', |delimiter| delimiter as u8)),
+            quotes: QuoteScanner::new(options),
+            has_started: false,
+            indent: Vec::new(),
         }
     }
 
@@ -64,7 +87,36 @@ impl FieldDecoder {
         if text.is_empty() && self.has_comments {
             self.inner.decode(b"\n")?;
         }
-        self.inner.decode(text)
+        let Some(delimiter) = self.delimiter.filter(|_| !text.is_empty()) else { return self.inner.decode(text) };
+
+        let mut rest = text;
+        while !rest.is_empty() && self.capacity() > 0 {
+            if self.quotes.is_at_record_start() {
+                let blanks = rest.chunks(1).take_while(|byte| is_blank(byte, delimiter)).count();
+                self.indent.extend_from_slice(&rest[..blanks]);
+                rest = &rest[blanks..];
+                let Some(next) = rest.first() else { break };
+                let indent = std::mem::take(&mut self.indent);
+                if !indent.is_empty() && !matches!(next, b'\n' | b'\r') {
+                    self.consume(&indent)?;
+                }
+            }
+            // Continue up to the next line that may be blank.
+            let window = &rest[..rest.len().min(SEARCH_BYTES)];
+            let mut line_starts = memchr::memchr2_iter(b'\n', b'\r', window).map(|position| position + 1);
+            let end = line_starts.find(|start| matches!(window.get(*start), Some(b' ' | b'\t'))).unwrap_or(window.len());
+            rest = &rest[self.consume(&window[..end])?..];
+        }
+        Ok(text.len() - rest.len())
+    }
+
+    /// Passes text to arrow-csv, and returns the number of bytes that it has consumed.
+    fn consume(&mut self, text: &[u8]) -> Result<usize, ArrowError> {
+        let consumed = &text[..self.inner.decode(text)?];
+        // arrow-csv skips a byte order mark too.
+        let is_first = !std::mem::replace(&mut self.has_started, true);
+        self.quotes.scan(consumed.strip_prefix(BOM).filter(|_| is_first).unwrap_or(consumed));
+        Ok(consumed.len())
     }
 
     /// Returns how many more records fit into the batch.

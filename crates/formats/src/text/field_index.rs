@@ -7,6 +7,7 @@
 use sheaf_table_spec::CsvOptions;
 
 use super::byte_masks::equal_mask;
+use super::field_decoder::is_blank;
 
 /// The number of bytes that are classified at once.
 const BLOCK_BYTES: usize = 64;
@@ -20,7 +21,7 @@ pub(super) struct FieldIndex {
     /// The offset 0, followed by the offset after each separator. A field ends one byte before the next one starts. Stale
     /// entries follow the last field.
     pub(super) field_starts: Vec<u32>,
-    /// The index in `field_starts` of each record's first field. Empty lines are not records.
+    /// The index in `field_starts` of each record's first field. Empty and [blank](is_blank) lines are not records.
     pub(super) records: Vec<u32>,
     /// The offset after the last line break outside quotes.
     pub(super) complete_bytes: usize,
@@ -71,9 +72,13 @@ impl FieldIndex {
             while line_breaks != 0 {
                 // The mask selects the bits up to and including the first remaining line break.
                 let next_field = fields + (separators & (line_breaks ^ (line_breaks - 1))).count_ones() as usize;
-                let is_empty_line = starts[next_field] == starts[first_field] + 1;
-                if !is_empty_line {
-                    if next_field - first_field != columns || Some(text[starts[first_field] as usize]) == comment {
+                let line = starts[first_field] as usize..starts[next_field] as usize - 1;
+                if next_field - first_field != columns {
+                    if !is_blank(&text[line], delimiter) {
+                        return Err(IrregularText);
+                    }
+                } else if !line.is_empty() {
+                    if Some(text[line.start]) == comment {
                         return Err(IrregularText);
                     }
                     self.records.push(first_field as u32);

@@ -69,6 +69,12 @@ fn read_first_record(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result
         reader.read_byte_record(&mut record).map_err(|error| format!("not readable as delimited text: {error}"))?;
         is_truncated = reader.position().byte() >= HEAD_BYTES as u64;
     }
+    // In a table of several columns, blank lines may precede the header.
+    if dialect::is_blank_record(&record, delimiter)
+        && let Some(first) = dialect::read_records(head, options, delimiter).next().filter(|first| first.len() > 1)
+    {
+        record = first;
+    }
     let remedy = "check the delimiter, the quotes and the line endings, or split the table";
     if record.len() > MAX_COLUMNS {
         return Err(format!("the first line has more than {MAX_COLUMNS} columns, which is the limit; {remedy}"));

@@ -19,10 +19,6 @@ const SIGNATURES: [(&[u8], &str); 9] = [
 
 /// Returns a description and a fix if the first bytes show that a file is not a text data file.
 pub(super) fn describe_non_text_file(text: &[u8]) -> Option<String> {
-    let is_workbook = text.starts_with(b"PK\x03\x04") && memchr::memmem::find(text, b"[Content_Types].xml").is_some();
-    if is_workbook {
-        return Some("an Excel workbook; set `format: excel` for the table, or use the extension .xlsx".to_owned());
-    }
     let text = text.trim_ascii_start();
     let prefix = text[..text.len().min(16)].to_ascii_lowercase();
     if prefix.starts_with(b"<!doctype html") || prefix.starts_with(b"<html") {
@@ -40,7 +36,6 @@ mod tests {
         let describe = |text: &[u8]| describe_non_text_file(text).unwrap_or_default();
         assert!(describe(b"version https://git-lfs.github.com/spec/v1\noid sha256:0\n").contains("git lfs pull"));
         assert!(describe(b"\n<!DOCTYPE HTML>\n<html>").contains("web page"));
-        assert!(describe(b"PK\x03\x04\x14\0[Content_Types].xml").contains("Excel"));
         for text in [&b"version,x\n1,2\n"[..], b"", b"PARTS,x\n"] {
             assert_eq!(describe_non_text_file(text), None);
         }

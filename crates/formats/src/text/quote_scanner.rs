@@ -199,6 +199,11 @@ impl QuoteScanner {
         record_end
     }
 
+    /// Returns whether the text so far ends with a record, or is empty.
+    pub(super) fn is_at_record_start(&self) -> bool {
+        self.state == ScanState::Unquoted && matches!(self.previous_byte, b'\n' | b'\r')
+    }
+
     /// Marks the end of the text.
     pub(super) fn finish(&mut self) {
         if matches!(self.state, ScanState::Quoted | ScanState::AfterBackslash) {

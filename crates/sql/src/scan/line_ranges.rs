@@ -1,5 +1,8 @@
 //! Splits of text files: a byte range stands for the lines that start within it.
 
+#[cfg(test)]
+mod tests;
+
 use bytes::Bytes;
 use datafusion::common::Result;
 use datafusion::datasource::listing::PartitionedFile;

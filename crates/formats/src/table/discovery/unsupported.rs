@@ -3,9 +3,10 @@
 use sheaf_errors::JobError;
 
 /// The extensions of a format, a description of such a file, and the fix.
-const UNSUPPORTED: [(&[&str], &str, &str); 5] = [
+const UNSUPPORTED: [(&[&str], &str, &str); 6] = [
     (&["ods"], "an OpenDocument spreadsheet, which is not supported", "save the sheet as CSV"),
-    (&["zip", "7z", "tar", "tgz"], "an archive, which is not supported", "extract the files first"),
+    (&["zip"], "an archive whose name has no text format", "extract the files first, or name it like `train.csv.zip`"),
+    (&["7z", "tar", "tgz"], "an archive, which is not supported", "extract the files first"),
     (&["sqlite", "sqlite3", "duckdb"], "a database file, which is not supported", "export the table as Parquet or CSV"),
     (&["pkl", "pickle"], "a Python pickle, which is not supported", "save the data frame with `to_parquet`"),
     (&["sas7bdat", "sav", "dta", "rds"], "a SAS, SPSS, Stata or R file, which is not supported", "export it as Parquet or CSV"),

@@ -71,7 +71,7 @@ fn batches_and_failures_match_arrow_csv() {
         for row in 0..rows {
             let fields: Vec<_> = (0..columns).map(|_| FIELDS[below(field_kinds) % FIELDS.len()].as_bytes()).collect();
             text.extend(fields.join(&delimiter));
-            text.extend(["\n", "\r\n", "\r", "\n\n", ""][below(4 + usize::from(row + 1 == rows))].bytes());
+            text.extend(["\n", "\r\n", "\r", "\n\n", "\n  \n", ""][below(5 + usize::from(row + 1 == rows))].bytes());
         }
         let defects = below(3);
         for _ in 0..defects {
@@ -83,7 +83,7 @@ fn batches_and_failures_match_arrow_csv() {
         let batch_rows = [1, 3, 7, 1000][below(4)];
         let builder =
             reader_builder(Arc::clone(&schema), &options).with_batch_size(batch_rows).with_projection(projection.clone());
-        let expected = decode_with_arrow(FieldDecoder::new(builder, &options, options.header), &text).ok();
+        let expected = decode_with_arrow(FieldDecoder::new(builder, columns, &options, options.header), &text).ok();
         for chunk_bytes in [3 + below(130), usize::MAX] {
             let mut decoder =
                 CsvBatchDecoder::try_new(Arc::clone(&schema), projection.clone(), options.clone(), batch_rows).unwrap();
