@@ -7,6 +7,7 @@ use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::json::LineDelimitedWriter;
 use delta_kernel::engine::arrow_data::ArrowEngineData;
+use delta_kernel::scan::StatsOptions;
 use delta_kernel::{KernelError, KernelResult, SnapshotRef};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -78,11 +79,32 @@ struct FileConstantValues {
 
 /// Returns the data files of a snapshot, sorted by URL. This function blocks.
 pub(super) fn active_files(snapshot: &SnapshotRef, engine: &KernelEngine) -> KernelResult<Vec<DeltaDataFile>> {
-    let scan = Arc::clone(snapshot).scan_builder().build()?;
+    // A checkpoint may have its statistics only in the struct `stats_parsed`. The kernel converts that to JSON if it is asked
+    // for both forms, but then also parses the JSON of all other files, so it is asked only if needed.
+    let replay_json = || replay(snapshot, engine, StatsOptions::json_only());
+    if snapshot.table_properties().should_write_stats_as_json() {
+        let files = replay_json()?;
+        // The property may have changed since the checkpoint.
+        if snapshot.log_segment().checkpoint_version.is_none() || files.iter().all(|file| file.statistics.is_some()) {
+            return Ok(files);
+        }
+    }
+    // Statistics are optional, so a table stays readable if they are not.
+    replay(snapshot, engine, StatsOptions::all()).or_else(|error| {
+        tracing::info!(%error, "cannot read the struct statistics of the Delta table");
+        replay_json()
+    })
+}
+
+fn replay(snapshot: &SnapshotRef, engine: &KernelEngine, statistics: StatsOptions) -> KernelResult<Vec<DeltaDataFile>> {
+    let scan = Arc::clone(snapshot).scan_builder().with_stats(statistics).build()?;
     let mut files = Vec::new();
     for metadata in scan.scan_metadata(engine)? {
         let (data, selection) = metadata?.scan_files.into_parts();
-        let batch = ArrowEngineData::try_from_engine_data(data)?.record_batch().clone();
+        let mut batch = ArrowEngineData::try_from_engine_data(data)?.record_batch().clone();
+        if let Ok(index) = batch.schema_ref().index_of("stats_parsed") {
+            batch.remove_column(index);
+        }
         // Rows beyond the end of the selection vector are selected.
         let rows = (0..batch.num_rows()).map(|row| Some(selection.get(row).copied().unwrap_or(true)));
         let batch = filter_record_batch(&batch, &rows.collect::<BooleanArray>())?;
