@@ -7,6 +7,7 @@ use serde_json::json;
 use sheaf_dataflow::data_profile::{
     ColumnHistogram, DataProfileOptions, DataProfileReport, DataProfiler, WeightedSummary, profiling_job,
 };
+use sheaf_dataset::inspect::{ColumnInfo, inspect_table};
 use sheaf_errors::ExecutionError;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_job::Job;
@@ -14,6 +15,7 @@ use sheaf_job::file::parse_query_param;
 use sheaf_report::format;
 use sheaf_report::table::ColumnAlign;
 use sheaf_requests::job_request::pin_now;
+use sheaf_sql::sql::select_all_sql;
 use sheaf_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
 use sheaf_storage::stores::is_remote;
 use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec, quote_identifier, quote_literal};
@@ -59,7 +61,11 @@ impl ProfileRequest {
             profiler.compute_profile(&profile_options).await.map_err(ExecutionError::from)
         };
         let options = DataProfileOptions { target: target.clone(), duplicates: false, bins, weight, time };
-        let data_profile = compute_profile(&job, DataProfileOptions { duplicates, ..options.clone() }).await?;
+        let unsupported = Box::pin(exclude_unsupported_columns(&mut job, context)).await?;
+        let mut data_profile = compute_profile(&job, DataProfileOptions { duplicates, ..options.clone() }).await?;
+        let describe =
+            |column: &ColumnInfo| format!("`{}` has the unsupported type {} and is not profiled", column.name, column.data_type);
+        data_profile.warnings.extend(unsupported.iter().map(describe));
         let render = |profile: &DataProfileReport| render_profile(profile, target.as_deref(), &context.style);
         let (mut json, mut text, mut groups) = (json!(data_profile), render(&data_profile), Vec::new());
         if let Some(group_column) = &group_column {
@@ -82,6 +88,23 @@ impl ProfileRequest {
         }
         Ok(InspectionReport { json, text: escape_message(&text).into_owned(), ..InspectionReport::default() })
     }
+}
+
+/// Makes a job that selects a whole table of files leave out the columns that cannot be read, and returns those.
+async fn exclude_unsupported_columns(job: &mut Job, context: &InspectionContext<'_>) -> Result<Vec<ColumnInfo>, ExecutionError> {
+    // Text formats have no such types, and opening them reads all rows.
+    let may_have_types = |table: &&TableSpec| {
+        let format = table.format.or_else(|| FileFormat::from_file_name(&table.path));
+        table.sql.is_none() && table.connection.is_none() && !matches!(format, Some(FileFormat::Csv | FileFormat::Json))
+    };
+    let Some(table) = job.tables.last().filter(may_have_types).filter(|_| job.prepare.is_none()) else { return Ok(Vec::new()) };
+    let mut columns = inspect_table(&context.execution.stores, table).await?.columns;
+    columns.retain(|column| !column.readable);
+    if !columns.is_empty() {
+        let names: Vec<String> = columns.iter().map(|column| quote_identifier(&column.name)).collect();
+        job.prepare = Some(format!("SELECT * EXCLUDE ({}) FROM ({}) t", names.join(", "), select_all_sql(&table.name)));
+    }
+    Ok(columns)
 }
 
 /// Returns the most frequent values of `group_column`, each with the SQL predicate that selects its rows.

@@ -49,6 +49,18 @@ pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusi
     if let (DataType::Utf8, Some(uuids)) = (to, array.as_fixed_size_binary_opt().filter(|uuids| uuids.value_length() == 16)) {
         return Ok(Arc::new(uuids.iter().map(|key| key.map(format_uuid)).collect::<StringArray>()));
     }
+    // Durations are read as seconds. Arrow would keep their unit.
+    if let (DataType::Duration(unit), DataType::Float64) = (array.data_type(), to) {
+        let nanos_per_tick: i128 = match unit {
+            TimeUnit::Second => 1_000_000_000,
+            TimeUnit::Millisecond => 1_000_000,
+            TimeUnit::Microsecond => 1_000,
+            TimeUnit::Nanosecond => 1,
+        };
+        // Equal durations in different units must round alike.
+        let to_seconds = |ticks: i64| (i128::from(ticks) * nanos_per_tick) as f64 / 1e9;
+        return Ok(Arc::new(cast(array, &DataType::Int64)?.as_primitive::<Int64Type>().unary::<_, Float64Type>(to_seconds)));
+    }
     let options = CastOptions { safe: false, ..Default::default() };
     if types::is_composite(to) {
         return Ok(nested::cast_by_name(array, to, &|values, to| cast_with_options(values, to, &options))?);

@@ -179,6 +179,7 @@ fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
         (T::Time32(_) | T::Time64(_) | T::FixedSizeBinary(16) | T::Binary | T::LargeBinary | T::BinaryView, T::Utf8) => {
             cast_strict(array, to).ok()
         }
+        (T::Duration(_), T::Float64) => cast_strict(array, to).ok(),
         (T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_), T::Binary) => cast_strict(array, to).ok(),
         (T::Utf8, T::Binary) => {
             let decoded: BinaryArray = array.as_string::<i32>().iter().map(|text| BASE64.decode(text?).ok()).collect();

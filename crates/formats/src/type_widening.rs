@@ -107,6 +107,12 @@ pub(crate) fn common_type(a: &str, b: &str) -> Option<String> {
     if a == NULL_TYPE {
         return Some(b.to_owned());
     }
+    match (types::parse_duration(a), types::parse_duration(b)) {
+        // The finer unit is the greater type.
+        (Some(a), Some(b)) => return Some(types::name(&a.max(b))),
+        (None, None) => {}
+        _ => return None,
+    }
     // These types are converted on reading, so they are compatible only with themselves.
     if [a, b].iter().any(|kind| [types::UUID, types::TIME_OF_DAY, types::VECTOR].contains(kind)) {
         return None;

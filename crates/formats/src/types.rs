@@ -93,6 +93,12 @@ pub fn timestamp_utc() -> DataType {
     DataType::Timestamp(TimeUnit::Nanosecond, Some(UTC.into()))
 }
 
+/// Returns whether a type is a timestamp without a time zone. Nanoseconds do not count, because that is the type of
+/// `TIMESTAMP` in Sheaf's own SQL, where it is a time in UTC.
+pub(crate) fn is_local_time(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Timestamp(unit, None) if *unit != TimeUnit::Nanosecond)
+}
+
 /// Returns the type that SQL sees for a file column, or `None` if the type is not supported.
 pub fn source_type(data_type: &DataType) -> Option<DataType> {
     use DataType as T;
@@ -235,7 +241,19 @@ pub fn name(data_type: &DataType) -> String {
 
 /// Parses a type name from [`name`], or one of the aliases accepted in job files.
 pub fn parse(name: &str) -> Option<DataType> {
-    parse_scalar(name).or_else(|| nested::parse_name(name))
+    parse_scalar(name).or_else(|| nested::parse_name(name)).or_else(|| parse_duration(name).map(|_| DataType::Float64))
+}
+
+/// Returns the type in which files store a column of durations. It is read as a number of seconds, unless it is nested.
+pub fn parse_duration(kind: &str) -> Option<DataType> {
+    let unit = match kind {
+        "duration(s)" => TimeUnit::Second,
+        "duration(ms)" => TimeUnit::Millisecond,
+        "duration(µs)" => TimeUnit::Microsecond,
+        "duration(ns)" => TimeUnit::Nanosecond,
+        _ => return None,
+    };
+    Some(DataType::Duration(unit))
 }
 
 /// Returns whether a type name stands for a [composite](is_composite) type.

@@ -253,7 +253,7 @@ impl PinnedTableProvider {
         let cache = state.runtime_env().cache_manager.get_file_metadata_cache();
         let store = state.runtime_env().object_store(&self.url)?;
         let by_name = columns_by_name(&self.columns);
-        // Unannotated strings, UUIDs and Spark vectors are scanned in their stored types and converted above the scan.
+        // Unannotated strings, UUIDs, durations and Spark vectors are scanned in their stored types and converted later.
         let stored_type = |name: &str| {
             let column = by_name.get(name)?;
             let stored_types = [
@@ -261,7 +261,8 @@ impl PinnedTableProvider {
                 (types::UUID, DataType::FixedSizeBinary(16)),
                 (types::VECTOR, types::spark_vector()),
             ];
-            stored_types.into_iter().find(|(kind, _)| *kind == column.kind).map(|(_, data_type)| data_type)
+            let stored = stored_types.into_iter().find(|(kind, _)| *kind == column.kind);
+            stored.map(|(_, data_type)| data_type).or_else(|| types::parse_duration(&column.kind))
         };
         let to_stored_field = |field: &Arc<Field>| match stored_type(field.name()) {
             Some(data_type) => Arc::new(Field::new(field.name(), data_type, true)),

@@ -65,6 +65,10 @@ async fn open_parquet(
     let MergedSchema { mut columns, incomplete_columns, has_mixed_schemas: is_mixed, warnings } =
         merge_schemas(&file_schemas, &footers.ranges, &table.types)?;
     apply_binary_types(&mut columns, table, job_path)?;
+    // Spark reads a duration as an integer in the file's unit, so seconds would silently differ.
+    for column in columns.iter_mut().filter(|column| table.spark.is_some() && types::parse_duration(&column.kind).is_some()) {
+        column.opaque_kind = Some(std::mem::replace(&mut column.kind, "duration".to_owned()));
+    }
     let is_guess = |column: &&mut ColumnSpec| column.kind == types::UNMARKED_UTF8 && !table.types.contains_key(&column.name);
     let guesses = columns.iter_mut().filter(is_guess).collect();
     check_unmarked_text(context, &files, guesses).await?;

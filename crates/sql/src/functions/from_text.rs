@@ -80,6 +80,9 @@ impl ScalarUDFImpl for FromTextFunc {
             if let Some(vectors) = input.as_struct_opt() {
                 return vectors::to_dense(vectors).map_err(|message| exec_datafusion_err!("column `{}`: {message}", spec.column));
             }
+            if matches!(input.data_type(), DataType::Duration(_)) {
+                return cast_strict(input, &data_type);
+            }
             // A binary column may contain bytes that are not valid UTF-8.
             let Ok(input) = cast_strict(input, &DataType::Utf8) else {
                 return exec_err!(
