@@ -59,7 +59,7 @@ pub(crate) fn check_target_leakage(forecast: &ForecastSpec, job: &Job, query: &P
                 "forecast.known: `{name}` is computed from the same table columns as the target `{target}`; unless it reads only \
                  targets that are at least {horizon} periods older than its row, the backtests are too optimistic"
             )),
-            (false, TargetReach::Future) if !is_checked && !job.columns.ignore.contains(&name) => warnings.push(format!(
+            (false, TargetReach::Future) if !is_checked && !job.columns.ignores(&name) => warnings.push(format!(
                 "forecast: `{name}` is computed from later values of the target `{target}`, so the backtests are too optimistic; \
                  end its window at the current row, or list it in `columns.ignore`"
             )),

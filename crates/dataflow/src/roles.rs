@@ -9,6 +9,7 @@ use arrow::datatypes::{FieldRef, Schema};
 use sheaf_errors::JobError;
 use sheaf_job::features::FeaturePlan;
 use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind, FeatureSchema};
+use sheaf_job::forecast::COLUMN_PREFIX;
 use sheaf_job::{Job, SplitSpec, Stratification, TimeSplit};
 
 use crate::features::column_types::type_name;
@@ -26,7 +27,11 @@ pub(crate) fn assign_roles(job: &Job, prepared: &Schema, errors: &mut Vec<JobErr
         }
     }
     for (path, role, name) in declared_roles(job) {
-        assign_role(&mut feature_schema, &path, role, &name, errors);
+        // As in feature steps, the name of a column is no pattern.
+        match name.strip_suffix('*').filter(|_| role == "ignore" && feature_schema.get(&name).is_none()) {
+            Some(prefix) => ignore_prefix(job, &mut feature_schema, &path, prefix, errors),
+            None => assign_role(&mut feature_schema, &path, role, &name, errors),
+        }
     }
     for col in feature_schema.cols.iter_mut().filter(|col| col.role.is_none() && is_pandas_index(&col.name)) {
         (col.role, col.feature) = (Some(PANDAS_INDEX_ROLE.to_owned()), false);
@@ -113,6 +118,20 @@ fn assign_role(feature_schema: &mut FeatureSchema, path: &str, role: &str, name:
         Some(_) => {}
     }
     col.feature = false;
+}
+
+/// Ignores the columns that start with `prefix`, except for those that have a role or that a forecast generates.
+fn ignore_prefix(job: &Job, feature_schema: &mut FeatureSchema, path: &str, prefix: &str, errors: &mut Vec<JobError>) {
+    let is_generated = |name: &str| job.forecast.is_some() && name.starts_with(COLUMN_PREFIX);
+    let mut has_match = false;
+    for col in feature_schema.cols.iter_mut().filter(|col| col.name.starts_with(prefix) && !is_generated(&col.name)) {
+        has_match = true;
+        col.role.get_or_insert_with(|| "ignore".to_owned());
+        col.feature = false;
+    }
+    if !has_match {
+        errors.push(JobError::at(path, format!("`{prefix}*` matches no column")).hint("correct or remove the pattern"));
+    }
 }
 
 /// Marks the integer columns in `columns.categorical` as categorical, and reports those of unsupported types.

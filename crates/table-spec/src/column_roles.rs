@@ -48,7 +48,7 @@ pub struct ColumnRoles {
     pub offset: Option<String>,
     /// Integer columns that hold category codes.
     pub categorical: Vec<String>,
-    /// Columns that are retained but never used as features.
+    /// Columns that are retained but never used as features. A name may be a pattern such as `prefix_*`.
     pub ignore: Vec<String>,
 }
 
@@ -67,6 +67,11 @@ impl ColumnRoles {
     /// Returns the columns that have one of these roles.
     pub fn learner_keys(&self) -> impl Iterator<Item = &String> {
         self.learner_key_roles().into_iter().flat_map(|(_, column)| column)
+    }
+
+    /// Returns whether `ignore` has a column's name, or a pattern that matches it.
+    pub fn ignores(&self, column: &str) -> bool {
+        self.ignore.iter().any(|name| name == column || name.strip_suffix('*').is_some_and(|prefix| column.starts_with(prefix)))
     }
 
     /// Returns the user or the item column.

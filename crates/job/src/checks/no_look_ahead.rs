@@ -121,10 +121,7 @@ impl LookAheadCheck {
         let roles = &job.columns;
         let role_columns = [&roles.target, &roles.event, &roles.time, &roles.group, &roles.query, &roles.weight, &roles.offset];
         let is_feature = |name: &String| {
-            name != time
-                && !roles.key.contains(name)
-                && !roles.ignore.contains(name)
-                && !role_columns.contains(&&Some(name.clone()))
+            name != time && !roles.key.contains(name) && !roles.ignores(name) && !role_columns.contains(&&Some(name.clone()))
         };
         let features: Vec<String> =
             columns.iter().map(|(name, _)| name).filter(|name| is_feature(name)).map(|name| quote_identifier(name)).collect();

@@ -12,7 +12,7 @@ use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue};
 
 /// Names that Sheaf reserves for its own tables.
-const RESERVED_TABLE_NAMES: &[&str] = &["prepared", "predictions", "features"];
+const RESERVED_TABLE_NAMES: &[&str] = &["prepared", "predictions"];
 const UNSUPPORTED_FORMATS: &[&str] = &["hudi"];
 /// The column types that a table's `schema` key accepts.
 const COLUMN_TYPES: &[&str] = &["int64", "float64", "utf8", "bool", "date", "timestamp", "vector", "binary"];
