@@ -1,11 +1,17 @@
 """VACUUM, RESTORE, table properties and `replace_where` on data columns. deltalake reads every result."""
 
+import datetime as dt
+import json
 import os
+import shlex
 import shutil
+import struct
 import time
+import zlib
 from pathlib import Path
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 from delta_changes import ChangeCase, read_rows
 from delta_peer import column
 from deltalake import DeltaTable, write_deltalake
@@ -169,3 +175,106 @@ class Maintenance(ChangeCase):
         self.replace("source", "SELECT * FROM t WHERE false", "n < $low")
         expected = [{"id": 2, "part": None, "n": 20, "extra": 1}, {"id": 4, "part": "a b", "n": None, "extra": None}]
         self.assertEqual(self.peer_reads("source"), expected)
+
+
+def list_added(path, version):
+    lines = (path / f"_delta_log/{version:020}.json").read_text().splitlines()
+    return [action["add"] for action in map(json.loads, lines) if "add" in action]
+
+
+class StructStatistics(ChangeCase):
+    """Checkpoints that have statistics only in `stats_parsed`, as Databricks writes them."""
+
+    def create(self, name, files, **properties):
+        properties |= {"delta.checkpoint.writeStatsAsJson": "false", "delta.checkpoint.writeStatsAsStruct": "true"}
+        for first in range(0, 3 * files, 3):
+            ids = range(first, first + 3)
+            times = pa.array([n * 10**9 + 1 for n in ids], pa.timestamp("us", "UTC"))
+            rows = pa.table({"id": ids, "s": [f"{n:03}" for n in ids], "at": times})
+            write_deltalake(self.folder / name, rows, mode="append", configuration=None if first else properties)
+        return self.folder / name
+
+    def test_queries_and_merges_skip_files(self):
+        path = self.create("skipping", 20)
+        DeltaTable(path).create_checkpoint()
+        for version in range(1, 20):
+            (path / list_added(path, version)[0]["path"]).unlink()
+        for where in ["id = 2", "s = '002'", "\"at\" = '1970-01-01 00:33:20.000001'"]:
+            self.assertEqual(self.sql(f"SELECT id FROM t WHERE {where}", t=path), [{"id": 2}])
+        pq.write_table(pa.table({"id": [1]}), self.folder / "keys.parquet")
+        self.sql("MERGE INTO t USING k ON t.id = k.id WHEN MATCHED THEN DELETE", t=path, k="keys.parquet")
+        # The checkpoint outlives the property.
+        DeltaTable(path).alter.set_table_properties({"delta.checkpoint.writeStatsAsJson": "true"})
+        self.assertEqual(self.sql("SELECT id FROM t WHERE id < 3 ORDER BY id", t=path), [{"id": 0}, {"id": 2}])
+
+    def test_restore_keeps_the_statistics_of_a_file_with_deleted_rows(self):
+        path = self.create("restored", 1, **{"delta.enableDeletionVectors": "true"})
+        [file] = list_added(path, 0)
+        # A portable Roaring bitmap that has the second row.
+        bitmap = struct.pack("<iqiiiHHiH", 1681511377, 1, 0, 12346, 1, 0, 0, 16, 1)
+        (path / "rows.bin").write_bytes(struct.pack(f">bi{len(bitmap)}sI", 1, len(bitmap), bitmap, zlib.crc32(bitmap)))
+        vector = {"storageType": "p", "pathOrInlineDv": (path / "rows.bin").resolve().as_uri(), "offset": 1}
+        vector |= {"sizeInBytes": len(bitmap), "cardinality": 1}
+        wide = json.dumps(json.loads(file["stats"]) | {"tightBounds": False})
+        actions = [{"remove": {"path": file["path"], "dataChange": True}}]
+        actions += [{"add": file | {"deletionVector": vector, "stats": wide}}]
+        (path / f"_delta_log/{1:020}.json").write_text("\n".join(map(json.dumps, actions)))
+        DeltaTable(path).create_checkpoint()
+
+        self.sql("DELETE FROM t WHERE id = 2; RESTORE t VERSION AS OF 1", t=path)
+        restored = json.loads(list_added(path, 3)[0]["stats"])
+        self.assertEqual((restored["numRecords"], restored["maxValues"]["id"], restored["tightBounds"]), (3, 2, False))
+        self.assertEqual(self.sql("SELECT sum(id) AS n FROM t", t=path), [{"n": 2}])
+
+
+class LocalTimes(ChangeCase):
+    TIME = dt.datetime(2026, 5, 1, 10)
+    ROWS = pa.table({"id": [1], "local": [TIME], "utc": [TIME.replace(tzinfo=dt.UTC)], "nested": [{"times": [TIME]}]})
+    MERGE = "MERGE WITH SCHEMA EVOLUTION INTO t USING s ON t.id = s.id WHEN NOT MATCHED THEN INSERT *"
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        write_deltalake(cls.folder / "source", cls.ROWS)
+
+    def is_warned(self, statement, path, source="source"):
+        tables = [f"--table=s={self.folder / source}", *[f"--table=t={path}"] * path.exists()]
+        line = shlex.join(["sql", statement.replace("PATH", f"delta.`{path}`"), "--dialect", "spark", *tables])
+        return "timestamp_ntz" in self.cluster.run(line).stderr
+
+    def assert_like_source(self, path):
+        self.assertEqual(DeltaTable(path).schema().to_json(), DeltaTable(self.folder / "source").schema().to_json())
+        self.assertIn("timestampNtz", DeltaTable(path).protocol().reader_features)
+        self.assertIn(self.ROWS.to_pylist()[0], DeltaTable(path).to_pyarrow_table(engine="datafusion").to_pylist())
+
+    def test_a_new_table_has_the_types_that_deltalake_gives_it(self):
+        for statement in ["CREATE TABLE PATH AS SELECT * FROM s", "CREATE OR REPLACE TABLE PATH AS SELECT * FROM s"]:
+            self.assertFalse(self.is_warned(statement, self.folder / "copy"))
+            self.assert_like_source(self.folder / "copy")
+        columns = "id BIGINT, local TIMESTAMP_NTZ, utc TIMESTAMP, nested STRUCT<times: ARRAY<TIMESTAMP_NTZ>>"
+        script = f"CREATE TABLE PATH ({columns}); INSERT INTO PATH SELECT * FROM s"
+        self.assertFalse(self.is_warned(script, self.folder / "declared"))
+        self.assert_like_source(self.folder / "declared")
+
+    def test_an_existing_table_needs_the_feature(self):
+        insert = "INSERT WITH SCHEMA EVOLUTION INTO t BY NAME SELECT * FROM s"
+        for number, statement in enumerate([self.MERGE, insert, "CREATE OR REPLACE TABLE PATH AS SELECT * FROM s"]):
+            plain, upgraded = (self.folder / f"{name}{number}" for name in ("plain", "upgraded"))
+            for path in (plain, upgraded):
+                write_deltalake(path, pa.table({"id": [7]}))
+            self.assertTrue(self.is_warned(statement, plain), statement)
+            self.assertEqual(DeltaTable(plain).protocol().min_reader_version, 1)
+            self.assertIn(
+                self.TIME.replace(tzinfo=dt.UTC),
+                DeltaTable(plain).to_pyarrow_table(engine="datafusion")["local"].to_pylist(),
+            )
+
+            self.sql("ALTER TABLE t SET TBLPROPERTIES ('delta.feature.timestampNtz' = 'supported')", t=upgraded)
+            self.assertFalse(self.is_warned(statement, upgraded), statement)
+            self.assert_like_source(upgraded)
+        self.assertFalse(self.is_warned(insert, plain), "no column is new")
+
+    def test_times_of_plain_files_stay_in_utc(self):
+        pq.write_table(self.ROWS.select(["local"]), self.folder / "spark.parquet", use_deprecated_int96_timestamps=True)
+        self.assertTrue(self.is_warned("CREATE TABLE PATH AS SELECT * FROM s", self.folder / "int96", "spark.parquet"))
+        self.assertEqual(DeltaTable(self.folder / "int96").schema().fields[0].type.type, "timestamp")

@@ -52,6 +52,7 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     }
     let mut destination = write_section::describe_prepared_output(driver, job, None)
         .ok_or_else(|| ExecutionError::internal("the job that changes a table has no output"))?;
+    Box::pin(write_section::record_local_times(driver, &plan, &mut destination.target)).await?;
     let rows = Box::pin(write_section::prepare_output(driver, &rewrite_job, &plan, &destination)).await?;
 
     let mut report = JobReportBuilder { rows: rows.rows(), is_write_only: true, ..JobReportBuilder::new(&validated.dataset) };

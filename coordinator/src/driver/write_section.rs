@@ -8,6 +8,7 @@ use sheaf_dataflow::write_scope;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::{ErrorCode, ExecutionError, JobError, NO_ROWS};
+use sheaf_formats::delta::local_times;
 use sheaf_formats::types;
 use sheaf_job::Job;
 use sheaf_output::{OutputTarget, StagedCommit};
@@ -30,6 +31,7 @@ pub async fn write_prepared(
 ) -> Result<(), ExecutionError> {
     let Some(mut destination) = describe_prepared_output(driver, job, Some(plan)) else { return Ok(()) };
     Box::pin(record_read_files(driver, job, plan, &mut destination.target)).await?;
+    Box::pin(record_local_times(driver, plan, &mut destination.target)).await?;
     let source = OutputSource::Shards(dataset, OutputRows::Prepared);
     report.outputs.push(write_output::write(driver, source, &destination).await?.path);
     Ok(())
@@ -46,6 +48,7 @@ pub async fn run_write_only(
         return Ok(None);
     };
     Box::pin(record_read_files(driver, job, plan, &mut destination.target)).await?;
+    Box::pin(record_local_times(driver, plan, &mut destination.target)).await?;
     let prepared = prepare_output(driver, job, plan, &destination).await?;
     match &prepared {
         _ if prepared.rows() == 0 && job.may_write_nothing() => {}
@@ -79,6 +82,25 @@ pub(super) async fn record_read_files(
         return Ok(());
     }
     write_scope::record_read_files(&driver.context.execution, job, plan, target).await
+}
+
+/// Tells a write that may define the columns of a Delta table which of them have no time zone, and warns if they get one.
+pub(super) async fn record_local_times(
+    driver: &mut JobDriver,
+    plan: &DatasetPlan,
+    target: &mut OutputTarget,
+) -> Result<(), ExecutionError> {
+    if plan.local_times.types.is_empty() || !(target.options.keeps_local_times || target.options.schema_mode.is_some()) {
+        return Ok(());
+    }
+    target.options.local_times.clone_from(&plan.local_times.types);
+    target.options.keeps_local_times &= plan.local_times.are_certain;
+
+    let layout = target.plan_layout(&driver.context.execution.stores, plan.dataset.schema()).await?;
+    if let Some(warning) = layout.and_then(|layout| local_times::describe_loss(&layout, &target.options)) {
+        driver.warn(warning);
+    }
+    Ok(())
 }
 
 /// Runs the phase `prepare` for rows that are only written.

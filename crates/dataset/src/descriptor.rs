@@ -87,7 +87,7 @@ pub struct Dataset {
     pub extras: ScanExtras,
 }
 
-/// The values of a dataset that is read in place which do not come from the rows of its files.
+/// The values of a dataset that do not come from the rows of its files.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScanExtras {
@@ -97,6 +97,9 @@ pub struct ScanExtras {
     pub content_ids: Option<ContentIds>,
     /// The small tables that the query joins.
     pub lookup_tables: Vec<LookupTable>,
+    /// For rows that the query engine has just written, the number that repeat the key of another row. It is not stored.
+    #[serde(skip)]
+    pub repeated_keys: u64,
 }
 
 /// A small table in which a query looks up rows by a unique key.

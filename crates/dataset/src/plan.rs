@@ -4,6 +4,7 @@ mod distributed_query;
 mod selective_filter;
 pub mod single_task;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
@@ -37,6 +38,20 @@ pub struct DatasetPlan {
     pub fallback: Option<Arc<DatasetPlan>>,
     /// The reason why this plan was chosen. It is empty in a fallback.
     pub rationale: PreparationRationale,
+    /// Whether the query has a join, which may repeat rows. It is set only if the query engine computes them.
+    pub has_join: bool,
+    /// The columns whose timestamps had no time zone before they were prepared.
+    pub local_times: LocalTimeColumns,
+}
+
+/// The columns of a query that have timestamps without a time zone.
+#[derive(Debug, Clone, Default)]
+pub struct LocalTimeColumns {
+    /// The name of each column's type.
+    pub types: BTreeMap<String, String>,
+    /// Whether the query reads only Delta and Iceberg tables. In plain files, such as those with Spark's INT96, a timestamp
+    /// without a zone may be a time in UTC.
+    pub are_certain: bool,
 }
 
 /// The reason why rows are read in place or materialized.

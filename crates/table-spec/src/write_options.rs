@@ -34,6 +34,12 @@ pub struct WriteOptions {
     /// The types in which columns are stored: those of a Parquet table's existing files, or those of a PySpark frame.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub file_types: BTreeMap<String, String>,
+    /// The types of the columns that had timestamps without a time zone before they were prepared. The driver sets them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub local_times: BTreeMap<String, String>,
+    /// Whether a new Delta table stores those as `timestamp_ntz`, as that of `CREATE TABLE` does. A job file cannot set it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_local_times: bool,
     /// The size and the encoding of the files, which the PySpark server sets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<Box<FileOptions>>,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use sheaf_dataset::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
+use sheaf_formats::delta::local_times;
 use sheaf_formats::delta::maintenance::read_properties;
 use sheaf_formats::delta::properties::normalize;
 use sheaf_formats::delta::write::is_table;
@@ -244,6 +245,12 @@ async fn plan_table(
     }
     if !table.has_log() {
         table.columns = list_columns(&schema, &table.partition_by);
+    } else if declared.query.is_none() {
+        // The job that creates the table selects these types.
+        for (name, kind) in local_times::list_columns(&schema) {
+            let index = find_column(&table.columns, &name)?;
+            table.columns[index].kind = kind;
+        }
     }
     Ok(table)
 }
@@ -325,6 +332,7 @@ fn build_creation_job(
         job.write.options.creates_table = true;
     }
     if table.has_log() {
+        job.write.options.keeps_local_times = true;
         job.write.options.schema_mode = is_in_place.then_some(SchemaMode::Overwrite);
         runner.settings.label_commit(&mut job.write.options);
         job.write.options.properties =

@@ -95,7 +95,13 @@ pub(super) async fn plan(
         distributed_query: distributed,
         fallback: None,
         rationale: Default::default(),
+        has_join: has_join(&query.plan),
+        local_times: Default::default(),
     })
+}
+
+fn has_join(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Join(_)) || plan.inputs().into_iter().any(has_join)
 }
 
 /// Returns the warnings of the tables that a query reads.

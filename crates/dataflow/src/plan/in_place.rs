@@ -130,6 +130,7 @@ pub(super) fn plan(
             partition_columns: table.partitions.columns.len(),
             content_ids: has_content_ids.then(ContentIds::default),
             lookup_tables,
+            repeated_keys: 0,
         },
         ..materialized.dataset.clone()
     };
@@ -155,6 +156,8 @@ fn build_plan(
         distributed_query: None,
         fallback: None,
         rationale: Default::default(),
+        has_join: false,
+        local_times: Default::default(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Row preparation: the choice between reading a job's rows in place and materializing them.
 //!
-//! `choose` takes the first method whose condition holds:
+//! `choose_method` takes the first method whose condition holds:
 //!
 //! | Method | Condition | Row order | Row ID without a key |
 //! |---|---|---|---|
@@ -33,8 +33,11 @@ use std::sync::Arc;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
 use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::{CheckedLimit, DatasetPlan, DistributedQuery, LimitBound, PreparationRationale, RequiredPass};
+use sheaf_dataset::plan::{
+    CheckedLimit, DatasetPlan, DistributedQuery, LimitBound, LocalTimeColumns, PreparationRationale, RequiredPass,
+};
 use sheaf_formats::database::query::is_database_table;
+use sheaf_formats::delta::local_times;
 use sheaf_formats::source::{DatasetSource, LoadUnit, StoredView};
 use sheaf_formats::table::{OpenTable, planning_schema, row_position, snapshot_table};
 use sheaf_formats::text::estimate_parsed_bytes;
@@ -44,11 +47,11 @@ use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_sql::physical::estimate_row_width;
 use sheaf_sql::rowwise::{RowwiseQuery, has_only_joins};
 use sheaf_sql::spark_units;
-use sheaf_sql::sql::{PlannedQuery, QueryShape, result_order};
+use sheaf_sql::sql::{PlannedQuery, QueryShape, bundles, result_order};
 use sheaf_storage::error::DataError;
 use sheaf_table_spec::TableFormat;
 
-use super::{distributed_query, in_place};
+use super::{distributed_query, in_place, plan_rows, removed_columns};
 
 // Changing any of these limits changes models, and needs a new numeric version.
 
@@ -91,6 +94,23 @@ pub(super) struct PreparationInput<'a> {
 
 /// Chooses the method that prepares a job's rows, and returns its plan.
 pub(super) async fn choose(input: PreparationInput<'_>, execution: &ExecutionContext) -> Result<DatasetPlan, DataError> {
+    if let Some((job, warning)) = removed_columns::blank_unreadable(input.job, input.query, &input.tables) {
+        let mut plan = plan_rows(&job, None, execution, input.statement.now_ns).await?;
+        // Only the first plan has the warnings about a forecast.
+        plan.warnings.retain(|warning| !input.query.warnings.contains(warning));
+        plan.warnings.extend(input.query.warnings.iter().cloned().chain([warning]));
+        return Ok(plan);
+    }
+
+    let columns = bundles::flat_schema(input.query.plan.schema().as_arrow());
+    let local_times = LocalTimeColumns {
+        types: local_times::list_columns(&columns).collect(),
+        are_certain: input.tables.iter().all(|(name, table)| table.format.has_versions() || !input.query.tables.contains(name)),
+    };
+    Ok(DatasetPlan { local_times, ..choose_method(input, execution).await? })
+}
+
+async fn choose_method(input: PreparationInput<'_>, execution: &ExecutionContext) -> Result<DatasetPlan, DataError> {
     let PreparationInput { job, session, query, statement, views, mut tables, is_legacy_retry } = input;
     let needs_shuffle = trains_on_mini_batches(job) && !is_legacy_retry;
     let mut limits = LimitChecks::default();

@@ -1,4 +1,4 @@
-//! Finds the columns that a job removes by name.
+//! Finds the columns that a job removes by name, and blanks the ignored ones that cannot be read.
 //!
 //! A JSON field that is an object in some records and null in the others has no column of its own. Earlier releases gave it
 //! an empty one, which jobs had to remove. Such a job keeps working, because a table keeps the column if the job names it.
@@ -6,7 +6,46 @@
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use sheaf_formats::table::OpenTable;
+use sheaf_formats::types;
 use sheaf_job::Job;
+use sheaf_sql::sql::{PlannedQuery, bundles, select_all_sql};
+use sheaf_table_spec::{TableSpec, quote_identifier};
+
+/// The view that has the job's own query, if its ignored columns are blanked.
+const UNBLANKED_VIEW: &str = "__with_ignored_columns";
+
+/// Returns the job with nulls in place of the ignored columns of unsupported types, and a warning, if it selects any.
+pub(super) fn blank_unreadable(job: &Job, query: &PlannedQuery, tables: &[(String, OpenTable)]) -> Option<(Job, String)> {
+    // A view would lose the order of the rows.
+    if job.columns.ignore.is_empty() || job.write.ordered {
+        return None;
+    }
+    // The planner gives such a column the null type.
+    let is_unreadable = |name: &str| {
+        tables
+            .iter()
+            .flat_map(|(_, table)| &table.columns)
+            .any(|column| column.name == name && types::parse(&column.kind).is_none())
+    };
+    let schema = bundles::flat_schema(query.plan.schema().as_arrow());
+    let untyped = schema.fields().iter().filter(|field| field.data_type().is_null()).map(|field| field.name().as_str());
+    let names: Vec<&str> = untyped.filter(|name| job.columns.ignores(name) && is_unreadable(name)).collect();
+    if names.is_empty() {
+        return None;
+    }
+
+    let mut job = job.clone();
+    let own_query = job.prepare.take().or_else(|| job.tables.last().map(|table| select_all_sql(&table.name)))?;
+    job.tables.push(TableSpec::view(UNBLANKED_VIEW, own_query));
+    let nulls: Vec<String> = names.iter().map(|name| format!("CAST(NULL AS VARCHAR) AS {}", quote_identifier(name))).collect();
+    job.prepare = Some(format!("SELECT * REPLACE ({}) FROM {UNBLANKED_VIEW}", nulls.join(", ")));
+    let warning = format!(
+        "columns.ignore: the type of `{}` is not supported, so the prepared rows have only nulls there",
+        names.join("`, `")
+    );
+    Some((job, warning))
+}
 
 /// Returns the names in `columns.ignore`, in `drop` steps, and in the EXCLUDE and EXCEPT lists of the job's SQL.
 pub(super) fn find_names(job: &Job) -> Vec<String> {

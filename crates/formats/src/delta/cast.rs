@@ -18,8 +18,11 @@ use sheaf_errors::JobError;
 use crate::types;
 
 /// Returns the narrowest Delta type that holds every value of an Arrow type. Delta has no unsigned integers.
-pub(super) fn delta_type(data_type: &DataType) -> Option<DeltaType> {
+///
+/// A timestamp becomes `timestamp_ntz` if `is_local` holds for it, and is a time in UTC otherwise.
+pub(super) fn delta_type(data_type: &DataType, is_local: fn(&DataType) -> bool) -> Option<DeltaType> {
     use DataType as T;
+    let delta_type = |child: &DataType| delta_type(child, is_local);
     Some(match data_type {
         T::Boolean => DeltaType::BOOLEAN,
         T::Int8 => DeltaType::BYTE,
@@ -33,7 +36,7 @@ pub(super) fn delta_type(data_type: &DataType) -> Option<DeltaType> {
         T::Null | T::Utf8 | T::LargeUtf8 | T::Utf8View => DeltaType::STRING,
         T::Binary => DeltaType::BINARY,
         T::Date32 => DeltaType::DATE,
-        // Sheaf treats a timestamp without a time zone as UTC.
+        T::Timestamp(_, _) if is_local(data_type) => DeltaType::TIMESTAMP_NTZ,
         T::Timestamp(_, _) => DeltaType::TIMESTAMP,
         T::Dictionary(_, values) => delta_type(values)?,
         T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) => {

@@ -17,8 +17,9 @@ use sheaf_table_spec::{SqlQuery, WriteMode, WriteOptions};
 
 use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
+use super::local_times::needs_feature;
 use super::log::{DeltaDataFile, WRITER_TAG};
-use super::properties::set_property;
+use super::properties::{add_timestamp_ntz, set_property};
 use crate::delta::layout::PartitionValues;
 use crate::delta::statistics::FileDescription;
 use crate::write_scope::WriteScope;
@@ -55,7 +56,8 @@ pub(super) fn transaction_id(run: &str) -> String {
 }
 
 impl PendingCommit {
-    /// Returns the actions that create the table at `location`. It gets the lowest protocol version for its properties.
+    /// Returns the actions that create the table at `location`. It gets the lowest protocol version for its types and
+    /// properties.
     pub(super) fn create_actions(&self, location: &str) -> KernelResult<Vec<Value>> {
         let now = Utc::now().timestamp_millis();
         let mut metadata = json!({
@@ -69,6 +71,9 @@ impl PendingCommit {
         let mut protocol = json!({"minReaderVersion": 1, "minWriterVersion": 1});
         for (key, value) in &self.options.options.properties {
             set_property(&mut metadata, &mut protocol, key, value);
+        }
+        if self.layout.schema.fields().any(|column| needs_feature(column.data_type())) {
+            add_timestamp_ntz(&mut protocol);
         }
         let mut actions = vec![
             json!({"commitInfo": self.commit_info("CREATE TABLE", now)}),

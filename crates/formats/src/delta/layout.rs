@@ -76,7 +76,7 @@ impl DeltaLayout {
                 let message = format!("the columns `{other}` and `{name}` differ only in case, which Delta does not allow");
                 return Err(JobError::at("", message).hint("rename one of them in `prepare`"));
             }
-            let Some(data_type) = delta_type(field.data_type()) else {
+            let Some(data_type) = delta_type(field.data_type(), |_| false) else {
                 let message = format!("column `{name}` is {}, for which Delta has no type", types::name(field.data_type()));
                 return Err(JobError::at("", message).hint("CAST it in `prepare`, or leave it out"));
             };

@@ -13,6 +13,7 @@ mod evolution;
 mod features;
 pub mod history;
 mod layout;
+pub mod local_times;
 mod log;
 pub mod maintenance;
 pub mod properties;

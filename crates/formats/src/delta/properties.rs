@@ -16,6 +16,20 @@ pub type PropertyChanges = BTreeMap<String, Option<String>>;
 /// The property that says for how long `VACUUM` keeps removed files.
 pub(super) const FILE_RETENTION: &str = "delta.deletedFileRetentionDuration";
 
+/// The property that adds the feature `timestampNtz` to a table's protocol. As in Delta Lake, it is not stored.
+pub(super) const TIMESTAMP_NTZ_PROPERTY: &str = "delta.feature.timestampNtz";
+
+/// The features that the writer versions before 7 imply, each with the first version that does.
+const LEGACY_WRITER_FEATURES: [(&str, i64); 7] = [
+    ("appendOnly", 2),
+    ("invariants", 2),
+    ("checkConstraints", 3),
+    ("changeDataFeed", 4),
+    ("generatedColumns", 4),
+    ("columnMapping", 5),
+    ("identityColumns", 6),
+];
+
 #[derive(Clone, Copy)]
 enum PropertyKind {
     Flag,
@@ -27,7 +41,7 @@ enum PropertyKind {
     Choice(&'static [&'static str]),
 }
 
-const SETTABLE: [(&str, PropertyKind); 13] = [
+const SETTABLE: [(&str, PropertyKind); 14] = [
     ("delta.appendOnly", PropertyKind::Feature("appendOnly", 2)),
     ("delta.autoOptimize.autoCompact", PropertyKind::Flag),
     ("delta.autoOptimize.optimizeWrite", PropertyKind::Flag),
@@ -37,6 +51,7 @@ const SETTABLE: [(&str, PropertyKind); 13] = [
     ("delta.enableChangeDataFeed", PropertyKind::Feature("changeDataFeed", 4)),
     ("delta.enableDeletionVectors", PropertyKind::Choice(&["false"])),
     ("delta.enableExpiredLogCleanup", PropertyKind::Flag),
+    (TIMESTAMP_NTZ_PROPERTY, PropertyKind::Choice(&["supported"])),
     ("delta.isolationLevel", PropertyKind::Choice(&["Serializable", "WriteSerializable"])),
     ("delta.logRetentionDuration", PropertyKind::Interval),
     ("delta.targetFileSize", PropertyKind::Integer(1)),
@@ -98,6 +113,9 @@ pub fn normalize(changes: &PropertyChanges) -> Result<PropertyChanges, JobError>
 
 /// Sets a normalized property in the JSON of a table's metadata, and adds its feature to that of the protocol.
 pub(super) fn set_property(metadata: &mut Value, protocol: &mut Value, key: &str, value: &str) {
+    if key == TIMESTAMP_NTZ_PROPERTY {
+        return add_timestamp_ntz(protocol);
+    }
     metadata["configuration"][key] = json!(value);
     let enabled = SETTABLE.into_iter().find(|(name, _)| *name == key && value == "true");
     let Some((_, PropertyKind::Feature(feature, version))) = enabled else { return };
@@ -106,5 +124,28 @@ pub(super) fn set_property(metadata: &mut Value, protocol: &mut Value, key: &str
         && !features.contains(&json!(feature))
     {
         features.push(json!(feature));
+    }
+}
+
+/// Adds the feature `timestampNtz` to the JSON of a protocol. The versions that it needs list all features.
+pub(super) fn add_timestamp_ntz(protocol: &mut Value) {
+    let writer_version = protocol["minWriterVersion"].as_i64().unwrap_or_default();
+    if writer_version < 7 {
+        let implied = LEGACY_WRITER_FEATURES.into_iter().filter(|(_, version)| *version <= writer_version);
+        protocol["writerFeatures"] = implied.map(|(feature, _)| feature).collect();
+        protocol["minWriterVersion"] = json!(7);
+    }
+    if protocol["minReaderVersion"] != 3 {
+        let maps_columns = protocol["writerFeatures"].as_array().is_some_and(|names| names.contains(&json!("columnMapping")));
+        protocol["readerFeatures"] = maps_columns.then_some("columnMapping").into_iter().collect();
+        protocol["minReaderVersion"] = json!(3);
+    }
+
+    for key in ["readerFeatures", "writerFeatures"] {
+        if let Value::Array(features) = &mut protocol[key]
+            && !features.contains(&json!("timestampNtz"))
+        {
+            features.push(json!("timestampNtz"));
+        }
     }
 }

@@ -21,7 +21,7 @@ use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
 use super::log::DeltaDataFile;
 use super::replay_cache::{LogListing, active_files};
-use super::{checkpoint, conflicts, evolution, features, open_table, statistics, table_error, url_to_location};
+use super::{checkpoint, conflicts, evolution, features, local_times, open_table, statistics, table_error, url_to_location};
 use crate::delta::commit::{DeltaWriteOptions, NewDataFile};
 use crate::write_scope::{PartitionFilter, PartitionText, parse_partitions};
 
@@ -155,7 +155,13 @@ pub async fn check_columns(
 
 /// Returns the layout that a table has after a write.
 fn choose_layout(table: Option<&Snapshot>, rows: &Schema, write: &DeltaWriteOptions) -> Result<DeltaLayout, JobError> {
-    let own_layout = || DeltaLayout::for_new_table(rows, &write.partition_by, &write.options.not_null);
+    let own_layout = || {
+        local_times::restore(
+            DeltaLayout::for_new_table(rows, &write.partition_by, &write.options.not_null)?,
+            table,
+            &write.options,
+        )
+    };
     let layout = match (table, write.options.schema_mode) {
         (None, _) => own_layout()?,
         (Some(snapshot), None) => DeltaLayout::from_snapshot(snapshot),
