@@ -1,14 +1,20 @@
 """Files that polars and pyarrow write, and nested JSON, are read as polars, pyarrow and DuckDB read them."""
 
 import datetime
+import gzip
 import io
 import json
 import random
 import re
+import struct
 import subprocess
+import zipfile
+from typing import ClassVar
+from unittest import mock
 
 import duckdb
 import numpy as np
+import pandas as pd
 import polars as pl
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -239,3 +245,149 @@ class ByteColumns(FormatCase):
         copy, expected = (pq.read_table(self.folder / name).sort_by("id") for name in ("copy", "bytes"))
         for name in expected.column_names:
             self.assertTrue(copy[name].equals(expected[name]), name)
+
+
+class BufferBoundaries(FormatCase):
+    """The readers' unit tests cut small texts at each byte. These files meet the real sizes of the buffers."""
+
+    def assert_rows(self, name, period):
+        """Checks a file in which the multiples of `period` fall on each byte of a record in turn."""
+        is_csv = ".csv" in name
+        record = ('-1.5e+2,"é""\n"\r\n' if is_csv else '{"x":-1.5e+2,"s":"é\\"\\n"}\n').encode()
+        start, end = (b"0,", b"\n") if is_csv else (b'{"x":0,"s":"', b'"}\n')
+        text = bytearray(b"x,s\n" if is_csv else b"")
+        for cut in range(len(record)):
+            gap = (cut + 1) * period - cut - len(text)
+            for length in [1 << 15] * (gap // (1 << 15) - 1) + [(1 << 15) + gap % (1 << 15)]:
+                text += start + b"a" * (length - len(start) - len(end)) + end
+            text += record
+        self.put(name, gzip.compress(text, 1) if name.endswith(".gz") else bytes(text))
+        found, _ = self.query("SELECT x, s FROM t WHERE x <> 0", name)
+        self.assertEqual(found, [{"x": -150, "s": 'é"\n'}] * len(record))
+
+    def test_compressed_files(self):
+        for name in ["rows.csv.gz", "rows.jsonl.gz"]:
+            self.assert_rows(name, 1 << 20)
+
+    def test_plain_files_in_full_tier(self):
+        for name in ["rows.csv", "rows.jsonl"]:
+            self.assert_rows(name, 4 << 20)
+
+
+class BlankLines(FormatCase):
+    def test_lines_of_spaces_are_skipped_as_in_pandas(self):
+        many = "".join(f"{n},b\n" for n in range(300))
+        for name, delimiter, text in [
+            ("inner.csv", ",", "x,s\n1,a\n   \n\t\r\n2, b\n "),
+            ("first.csv", ";", "  \nx;s\n1;a\n \n2;b\n"),
+            ("late.csv", ",", f'x,s\n{many} \n3,"a\n \nb"\n'),
+            ("irregular.csv", ",", 'x,s\n1,5" disk\n  \n2,"a\n  \nb"\n'),
+            ("tabs.tsv", "\t", "x\ts\n1\ta\n  \n2\tb\n"),
+        ]:
+            with self.subTest(name):
+                expected = pd.read_csv(self.put(name, text), sep=delimiter).to_dict("records")
+                self.assertCountEqual(self.query("SELECT * FROM t", name)[0], expected)
+
+    def test_a_short_record_is_still_an_error_and_one_column_keeps_its_spaces(self):
+        self.put("short.csv", 'x,s\n1,a\n"  "\n')
+        self.assertIn("incorrect number of fields", self.error("data schema short.csv"))
+        self.put("one.csv", "s\na\n  \nb\n")
+        self.assertEqual(self.query("SELECT s FROM t", "one.csv")[0], [{"s": "a"}, {"s": "  "}, {"s": "b"}])
+
+
+class ZipArchives(FormatCase):
+    TEXT = "x,s\n" + "".join(f"{n},row {n}\n" for n in range(9000))
+
+    def pack(self, name, files, method=zipfile.ZIP_DEFLATED):
+        with zipfile.ZipFile(self.put(name, b""), "w", method) as archive:
+            for member, content in files.items():
+                archive.writestr(member, content)
+        return self.folder / name
+
+    def test_an_archive_with_one_data_file(self):
+        frame = pd.read_csv(io.StringIO(self.TEXT))
+        extras = {"data/": "", "__MACOSX/data/._rows.csv": "\0", "README.md": "# Rows"}
+        self.pack("train.csv.zip", {"train.csv": self.TEXT})
+        self.pack("stored.zip", {"data/rows.csv": self.TEXT, **extras}, zipfile.ZIP_STORED)
+        frame.to_json(self.folder / "rows.json.zip", orient="records")
+        with mock.patch.object(zipfile, "ZIP64_LIMIT", 10):
+            self.pack("parts/wide.csv.zip", {"wide.csv": self.TEXT})
+        self.pack("extracted/train.csv.zip", {"train.csv": self.TEXT})
+        self.put("extracted/train.csv", self.TEXT)
+        for name in ["train.csv.zip", "stored.zip", "rows.json.zip", "parts", "extracted"]:
+            with self.subTest(name):
+                self.assertEqual(self.query("SELECT * FROM t ORDER BY x", name)[0], frame.to_dict("records"))
+
+    def test_other_archives_are_rejected(self):
+        self.pack("two.zip", {"train.csv": self.TEXT, "test.csv": self.TEXT})
+        self.pack("binary.zip", {"rows.parquet": "PAR1"})
+        self.pack("lzma.csv.zip", {"rows.csv": self.TEXT}, zipfile.ZIP_LZMA)
+        whole = self.pack("whole.csv.zip", {"rows.csv": self.TEXT}, zipfile.ZIP_STORED).read_bytes()
+        self.put("cut.csv.zip", whole[:-30])
+        self.put("changed.csv.zip", whole.replace(b"row 7\n", b"row 8\n"))
+        size = whole.rindex(b"PK\1\2") + 24
+        for name, declared in [("bomb", 1 << 31), ("understated", 100)]:
+            self.put(f"{name}.csv.zip", whole[:size] + struct.pack("<I", declared) + whole[size + 4 :])
+        for name, message in [
+            ("two.zip", r"2 files \(train.csv, test.csv\)"),
+            ("binary.zip", "rows.parquet .* extract it"),
+            ("lzma.csv.zip", "only Deflate"),
+            ("cut.csv.zip", "truncated"),
+            ("changed.csv.zip", "CRC"),
+            ("bomb.csv.zip", "ZIP bomb"),
+            ("understated.csv.zip", "larger than the ZIP archive declares"),
+        ]:
+            with self.subTest(name):
+                self.assertRegex(" ".join(self.error(f"data schema {name}").split()), message)
+
+
+class ColumnsOfJobs(FormatCase):
+    ROWS = pd.DataFrame({"id": range(40), "x": np.arange(40.0) % 7, "y": np.arange(40.0) % 7 * 2})
+    LINEAR: ClassVar = {"algorithm": "linear_regression"}
+
+    def run_job(self, tables, columns, **sections):
+        self.write("job", tables=tables, columns={"target": "y", **columns}, train=self.LINEAR, publish={}, **sections)
+        return self.ask("run job.yaml --workers 1")
+
+    def predict(self, table):
+        self.sheaf(f"predict job@latest {table} --to scored --mode overwrite")
+        return np.sort(pq.read_table(self.folder / "scored")["prediction"])
+
+    def test_durations_are_seconds(self):
+        waits = pd.Series(pd.to_timedelta(np.arange(-5, 35) * 1500, "ms"))
+        rows = pd.DataFrame({"wait": waits, "y": 3 * waits.dt.total_seconds()})
+        (self.folder / "units").mkdir()
+        for unit in ["ms", "us", "ns"]:
+            rows.astype({"wait": f"timedelta64[{unit}]"}).to_parquet(self.folder / f"units/{unit}.parquet")
+        rows.to_feather(self.folder / "waits.arrow")
+        expected = [{"wait": wait} for wait in waits.dt.total_seconds() if wait > 40]
+        for table in ["units", "units/us.parquet", "waits.arrow"]:
+            self.assertEqual(self.query("SELECT DISTINCT wait FROM t WHERE wait > 40 ORDER BY 1", table)[0], expected)
+        self.assertEqual(self.ask("data profile units/us.parquet")["columns"][0]["name"], "wait")
+
+        self.run_job({"t": "units/ms.parquet"}, {}, prepare="SELECT * FROM t WHERE wait < 40")
+        np.testing.assert_allclose(self.predict("--input units/ns.parquet"), rows.y, atol=1e-4)
+
+    def test_ignored_columns_may_have_any_type_and_a_pattern(self):
+        rows = pa.Table.from_pandas(self.ROWS.assign(y_note="text", y_wait=pd.Timedelta(1, "D")))
+        pq.write_table(rows.append_column("y_raw", pa.array([b"abcd"] * 40, pa.binary(4))), self.folder / "odd.parquet")
+        self.assertIn("`y_raw` has the unsupported type", str(self.ask("data profile odd.parquet")["warnings"]))
+
+        result = self.run_job({"features": "odd.parquet"}, {"key": "id", "ignore": "y*"})
+        self.assertIn("`y_raw`", str(result["warnings"]))
+        np.testing.assert_allclose(self.predict("--table features=odd.parquet"), np.sort(self.ROWS.y), atol=1e-4)
+        self.write(
+            "typo", tables={"t": "odd.parquet"}, columns={"target": "y", "ignore": ["y_*", "z*"]}, train=self.LINEAR
+        )
+        self.assertIn("`z*` matches no column", self.error("plan typo.yaml"))
+
+    def test_a_join_that_repeats_keys_gets_a_warning(self):
+        self.ROWS.to_csv(self.folder / "rows.csv", index=False)
+        for copies in [0, 8]:
+            lookup = pd.DataFrame({"id": [*range(40), *range(copies)], "z": 1 + np.arange(40 + copies) % 3})
+            lookup.to_csv(self.folder / "lookup.csv", index=False)
+            tables = {"t": "rows.csv", "l": "lookup.csv"}
+            result = self.run_job(tables, {"key": "id"}, prepare="SELECT t.*, z FROM t JOIN l USING (id)")
+            repeated = self.ROWS.merge(lookup).id.duplicated().sum()
+            found = re.findall(r"columns.key: (\d+) of", str(result["warnings"]))
+            self.assertEqual(found, [str(repeated)] if repeated else [])

@@ -81,7 +81,16 @@ pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: 
     let PreparedRows::Shards(dataset) = Box::pin(compute_rows(driver, job, planned, None)).await? else {
         return Err(ExecutionError::internal("the query wrote no shards"));
     };
-    let dataset = Box::pin(write_content_ids(driver, *dataset)).await?;
+    let mut dataset = Box::pin(write_content_ids(driver, *dataset)).await?;
+    let repeated_keys = std::mem::take(&mut dataset.extras.repeated_keys);
+    if repeated_keys > 0 && planned.fallback.as_deref().unwrap_or(planned).has_join {
+        driver.warn(format!(
+            "columns.key: {repeated_keys} of the {} prepared rows repeat the `{}` of another row; a join repeats a row for each \
+             of its matches, so remove the duplicates from the joined table, or add the columns that distinguish the rows to the key",
+            dataset.rows(),
+            dataset.key.join(", ")
+        ));
+    }
     driver.finish_phase(&dataset).await?;
     Ok(dataset)
 }

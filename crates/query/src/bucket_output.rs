@@ -81,7 +81,7 @@ impl BucketOutput {
         let has_fixed_order = !self.target.layout.keeps_float_bits;
         let measure = |fragment: &FragmentIndex| if has_fixed_order { fragment.output_bytes() } else { fragment.rows };
         let digest = format!("{:x}", fragments.iter().map(measure).sum::<u64>());
-        Ok(CommitMarker { bucket, digest, files: Vec::new(), fragments })
+        Ok(CommitMarker { bucket, digest, files: Vec::new(), fragments, repeated_keys: None })
     }
 
     /// Writes and removes all batches but the last, which later rows could extend. The batches therefore do not depend on

@@ -6,6 +6,7 @@
 //! A marker decides the order and the number of the prepared rows, so it is stored with a checksum.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,9 @@ pub(super) struct CommitMarker {
     /// The bucket's fragments, in row order, if it is part of an output. It then has no other files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) fragments: Vec<FragmentIndex>,
+    /// The number of rows that repeat the key of another row, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) repeated_keys: Option<NonZeroU64>,
 }
 
 /// One Parquet file of a bucket.

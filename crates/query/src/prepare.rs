@@ -258,6 +258,7 @@ impl DistributedQueryRunner {
         for (pinned, file) in pinned.into_iter().zip(markers.iter().flat_map(|marker| &marker.files)) {
             builder.push_file(pinned, &file.row_groups);
         }
+        builder.dataset.extras.repeated_keys = markers.iter().filter_map(|marker| marker.repeated_keys).map(u64::from).sum();
         builder.dataset.check_shards()?;
         Ok(PreparedRows::Shards(Box::new(builder.dataset)))
     }

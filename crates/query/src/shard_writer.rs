@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, UInt32Array, UInt64Array};
@@ -220,6 +221,7 @@ async fn write_bucket(
     }
     Ok(CommitMarker {
         bucket,
+        repeated_keys: NonZeroU64::new(encoder.repeated_keys),
         digest: format!("{:032x}", encoder.finish().map_err(external_error)?),
         files,
         fragments: Vec::new(),

@@ -70,6 +70,8 @@ pub struct BucketEncoder {
     dropped_rows: usize,
     /// The sort hash of the last row, and the number of identical rows before it.
     last_row: Option<(u128, u64)>,
+    /// The number of rows so far that have the key of the row before them.
+    pub repeated_keys: u64,
     /// The number of rows in the open row group.
     group_rows: usize,
     /// The bucket of the open row group. It changes only if [`BucketLayout::single_file_bucket_bits`] is set.
@@ -91,6 +93,7 @@ impl BucketEncoder {
             open_query: None,
             dropped_rows: 0,
             last_row: None,
+            repeated_keys: 0,
             group_rows: 0,
             group_bucket: 0,
             has_binary: false,
@@ -168,6 +171,9 @@ impl BucketEncoder {
             self.digest = sum(self.digest, &ids);
             rowid::to_array(&ids)
         } else {
+            for &key_hash in rows.sort_hashes.iter() {
+                self.repeated_keys += u64::from(self.last_row.replace((key_hash, 0)) == Some((key_hash, 0)));
+            }
             self.digest = sum(self.digest, &content_hashes(&rows.batch)?);
             rowid::to_array(&rows.sort_hashes)
         };
