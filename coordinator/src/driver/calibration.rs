@@ -5,22 +5,23 @@
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_errors::ExecutionError;
 use sheaf_job::Job;
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
+use sheaf_learn::decision::scores::ScoreDistribution;
 use sheaf_learn::decision::threshold::{ChosenThreshold, ThresholdCriterion};
 use sheaf_learn::decision::{DEFAULT_THRESHOLD, with_calibration_and_threshold};
 use sheaf_learn_core::shard::DataSplit;
+use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_registry::job_result::DecisionRule;
 
 use super::JobDriver;
-use super::evaluation_requests::EvaluationData;
-use super::folds::{FoldResults, load_holdout_models};
+use super::evaluation_requests::{EvaluatedModel, EvaluationData};
+use super::folds::{FoldResults, HoldoutModels};
 use super::holdout::HoldoutEvaluator;
 use super::job_stages::SearchJob;
 use super::stage_runner::StageRunner;
-use crate::driver::threshold_search::{choose_threshold, pair_models_with_encodings, pool_scores};
+use crate::driver::threshold_search::ThresholdSearch;
 
 /// The fitted calibration and threshold, which are journaled as the result of the `decide` phase.
 #[derive(Default, Serialize, Deserialize)]
@@ -78,24 +79,30 @@ async fn fit_decision_rule(
     folds: Option<&FoldResults>,
     artifact: &ModelArtifact,
 ) -> Result<FittedDecision, ExecutionError> {
-    let mut models = load_holdout_models(runner.driver, folds, artifact).await?;
-    let encodings: Vec<EncodingSpec> =
-        (0..).zip(&models).map(|(fold, (pipeline, _))| HoldoutEvaluator::new(job, fold).encoding(pipeline)).collect();
+    let models = HoldoutModels { folds, artifact };
     let mut decision = FittedDecision::default();
     if let Some(method) = job.evaluate.calibrate {
-        let fitted = ProbabilityCalibration::fit(
-            method,
-            &pool_scores(runner, None, &pair_models_with_encodings(&encodings, &models)).await?,
-        );
+        let mut scores = ScoreDistribution::default();
+        for fold in 0..models.count() {
+            let (pipeline, model) = &models.load(runner.driver, fold).await?;
+            let encoding = &HoldoutEvaluator::new(job, fold as u32).encoding(pipeline);
+            scores.merge(runner.compute(EvaluatedModel { encoding, pipeline, model }.scores_request(None)).await?);
+        }
+        let fitted = ProbabilityCalibration::fit(method, &scores);
         decision.calibration = Some(fitted.map_err(|error| ExecutionError::from(error).context("evaluate.calibrate"))?);
-        models.iter_mut().for_each(|(_, model)| {
-            *model = with_calibration_and_threshold(model, decision.calibration.clone(), DEFAULT_THRESHOLD)
-        });
     }
     if let Some(rule) = &job.evaluate.threshold {
-        let chosen =
-            choose_threshold(runner, rule, &data.custom_metrics, &pair_models_with_encodings(&encodings, &models)).await?;
-        decision.threshold_choice = Some(chosen.map_err(|error| ExecutionError::from(error).context("evaluate.threshold"))?);
+        let mut search = ThresholdSearch::new(rule, &data.custom_metrics);
+        for fold in 0..models.count() {
+            let (pipeline, mut model) = models.load(runner.driver, fold).await?;
+            if decision.calibration.is_some() {
+                model = with_calibration_and_threshold(&model, decision.calibration.clone(), DEFAULT_THRESHOLD);
+            }
+            let encoding = &HoldoutEvaluator::new(job, fold as u32).encoding(&pipeline);
+            search.add(runner, EvaluatedModel { encoding, pipeline: &pipeline, model: &model }).await?;
+        }
+        decision.threshold_choice =
+            Some(search.choose().map_err(|error| ExecutionError::from(error).context("evaluate.threshold"))?);
     }
     Ok(decision)
 }

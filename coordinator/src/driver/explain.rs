@@ -15,6 +15,7 @@ use sheaf_learn::metrics::MetricDefinition;
 use sheaf_learn::metrics::intervals::mean_and_std_dev;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
 use sheaf_learn::model::Model;
+use sheaf_learn::model::packed::PackedModel;
 use sheaf_learn_core::shard::DataSplit;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::job_result::{ModelExplanation, PermutationImportance};
@@ -135,7 +136,7 @@ async fn explain(
     }
     let classes = (task == PredictionTask::Multiclass).then(|| schema.classes.clone());
     let curves = if evaluated_model.model.kind().uses_python() {
-        let params = json!({"model": evaluated_model.model, "sample": background, "features": curve_features});
+        let params = json!({"model": PackedModel(evaluated_model.model), "sample": background, "features": curve_features});
         runner.compute(build_fit_request("partial dependence", dependence::NAME, encoding, params)).await?
     } else {
         compute_dependence(evaluated_model, &background, curve_features).await?

@@ -159,18 +159,25 @@ pub async fn cross_validate(
     Ok(Some(folds))
 }
 
-/// Returns the models that have held-out rows, with their pipelines: those of the folds, or else the final model.
-pub async fn load_holdout_models(
-    driver: &JobDriver,
-    folds: Option<&FoldResults>,
-    artifact: &ModelArtifact,
-) -> Result<Vec<(FeaturePipeline, Model)>, ExecutionError> {
-    let Some(folds) = folds else { return Ok(vec![(artifact.pipeline.clone(), artifact.model.clone())]) };
-    let mut models: Vec<(FeaturePipeline, Model)> = Vec::new();
-    for document in &folds.models {
-        models.push(driver.context.documents.get(document).await?);
+/// The models that have held-out rows: those of the folds, or else the final model. They are loaded one at a time.
+#[derive(Clone, Copy)]
+pub struct HoldoutModels<'a> {
+    pub folds: Option<&'a FoldResults>,
+    pub artifact: &'a ModelArtifact,
+}
+
+impl HoldoutModels<'_> {
+    pub fn count(self) -> usize {
+        self.folds.map_or(1, |folds| folds.models.len())
     }
-    Ok(models)
+
+    /// Returns the pipeline and the model of a fold.
+    pub async fn load(self, driver: &JobDriver, fold: usize) -> Result<(FeaturePipeline, Model), ExecutionError> {
+        match self.folds {
+            Some(folds) => driver.context.documents.get(&folds.models[fold]).await,
+            None => Ok((self.artifact.pipeline.clone(), self.artifact.model.clone())),
+        }
+    }
 }
 
 /// Returns the start time of a fold in a time-based split.

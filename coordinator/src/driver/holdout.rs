@@ -20,7 +20,7 @@ use sheaf_trees::trial_pruning;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};
 use super::stage_runner::StageRunner;
 use crate::driver::evaluation_requests::params_with_seed;
-use crate::driver::threshold_search::choose_threshold;
+use crate::driver::threshold_search::ThresholdSearch;
 
 /// The result of training one model and evaluating it on held-out rows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -169,9 +169,9 @@ impl HoldoutEvaluator {
         let mut threshold_errors = Vec::new();
         if let Some(rule) = evaluate.threshold.as_ref().filter(|_| !threshold_metrics.is_empty()) {
             for (index, model) in models.iter_mut().enumerate() {
-                match choose_threshold(runner, rule, &data.custom_metrics, &[EvaluatedModel { encoding, pipeline, model }])
-                    .await?
-                {
+                let mut search = ThresholdSearch::new(rule, &data.custom_metrics);
+                search.add(runner, EvaluatedModel { encoding, pipeline, model }).await?;
+                match search.choose() {
                     Ok(chosen) => *model = with_calibration_and_threshold(model, None, chosen.threshold),
                     Err(reason) => threshold_errors.push((index, reason.to_string())),
                 }

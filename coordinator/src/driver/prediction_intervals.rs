@@ -7,14 +7,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
-use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_job::forecast::COLUMN_PREFIX;
 use sheaf_job::{Job, SplitSpec};
 use sheaf_learn::conformal::residuals::{HoldoutPart, ResidualSpec};
 use sheaf_learn::conformal::scale::{self, ScaleSpec};
 use sheaf_learn::conformal::scores::{self, ConformityScores, ScoreSpec};
-use sheaf_learn::model::Model;
 use sheaf_learn::model::conformal::ConformalIntervals;
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
 use sheaf_model_interop::onnx;
@@ -24,7 +22,7 @@ use sheaf_trees::model::TreeModel;
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluationData, build_fit_request};
-use super::folds::{FoldResults, load_holdout_models};
+use super::folds::{FoldResults, HoldoutModels};
 use super::holdout::HoldoutEvaluator;
 use super::job_stages::SearchJob;
 use super::stage_runner::StageRunner;
@@ -62,7 +60,7 @@ pub(super) async fn run(
     let fitted: Option<FittedIntervals> = match driver.enter_phase(PHASE, "").await? {
         Some(fitted) => fitted,
         None => {
-            let models = load_holdout_models(driver, folds, backtested.unwrap_or(&*artifact)).await?;
+            let models = HoldoutModels { folds, artifact: backtested.unwrap_or(&*artifact) };
             let runner = StageRunner::single(driver, data.dataset);
             let mut fitter = IntervalFitter { runner, job, level, models, final_schema: &artifact.pipeline.schema, key: None };
             let fitted = fitter.fit().await.map_err(|error| error.context("evaluate.prediction_intervals"))?;
@@ -108,8 +106,7 @@ struct IntervalFitter<'a> {
     runner: StageRunner<'a>,
     job: &'a Job,
     level: f64,
-    /// The model of each fold, or the only model of a validation split.
-    models: Vec<(FeaturePipeline, Model)>,
+    models: HoldoutModels<'a>,
     final_schema: &'a EncodedSchema,
     /// The column whose equal values stay in one half of a validation split.
     key: Option<String>,
@@ -138,7 +135,7 @@ impl IntervalFitter<'_> {
 
     /// Fits intervals with a scale model. Returns `None` if there are too few rows, or if all residuals are 0.
     async fn fit_adaptive(&mut self) -> Result<Option<FittedIntervals>, ExecutionError> {
-        let (scale_part, calibration_part, first_calibration_fold) = if self.models.len() > 1 {
+        let (scale_part, calibration_part, first_calibration_fold) = if self.models.count() > 1 {
             (HoldoutPart::All, HoldoutPart::All, 1)
         } else {
             self.choose_key().await?;
@@ -146,7 +143,7 @@ impl IntervalFitter<'_> {
         };
         let unscaled = self.compute_scores(0, scale_part, None).await?;
         let Some(median) = unscaled.find_positive_median().filter(|_| unscaled.rows >= scale::MIN_ROWS) else { return Ok(None) };
-        let (encoding, residuals) = self.describe_residuals(0, scale_part);
+        let (encoding, residuals) = self.describe_residuals(0, scale_part).await?;
         let params = json!(ScaleSpec { residuals, rows: unscaled.rows, median, ignored: self.list_ignored_inputs() });
         let trees: TreeModel = self.runner.compute(build_fit_request(PHASE, scale::NAME, encoding, params)).await?;
         let scores = self.pool_scores(first_calibration_fold, calibration_part, Some(&trees)).await?;
@@ -206,7 +203,7 @@ impl IntervalFitter<'_> {
         scale: Option<&TreeModel>,
     ) -> Result<ConformityScores, ExecutionError> {
         let mut pooled = ConformityScores::default();
-        for fold in first_fold..self.models.len() {
+        for fold in first_fold..self.models.count() {
             pooled.merge(self.compute_scores(fold, part, scale).await?);
         }
         Ok(pooled)
@@ -218,17 +215,18 @@ impl IntervalFitter<'_> {
         part: HoldoutPart,
         scale: Option<&TreeModel>,
     ) -> Result<ConformityScores, ExecutionError> {
-        let (encoding, residuals) = self.describe_residuals(fold, part);
+        let (encoding, residuals) = self.describe_residuals(fold, part).await?;
         let params = json!(ScoreSpec { residuals, scale: scale.cloned() });
         self.runner.compute(build_fit_request(PHASE, scores::NAME, encoding, params)).await
     }
 
-    fn describe_residuals(&self, fold: usize, part: HoldoutPart) -> (EncodingSpec, ResidualSpec) {
-        let (pipeline, model) = &self.models[fold];
-        let mut encoding = HoldoutEvaluator::new(self.job, fold as u32).encoding(pipeline);
+    async fn describe_residuals(&self, fold: usize, part: HoldoutPart) -> Result<(EncodingSpec, ResidualSpec), ExecutionError> {
+        let (pipeline, mut model) = self.models.load(self.runner.driver, fold).await?;
+        model.pack();
+        let mut encoding = HoldoutEvaluator::new(self.job, fold as u32).encoding(&pipeline);
         encoding.add_auxiliary(AuxiliaryColumn::SamplingKey(self.key.clone()));
         let final_schema = self.final_schema.clone();
         let transform = self.job.columns.target_transform;
-        (encoding, ResidualSpec { model: model.clone(), final_schema, part, seed: self.job.seed, transform })
+        Ok((encoding, ResidualSpec { model, final_schema, part, seed: self.job.seed, transform }))
     }
 }

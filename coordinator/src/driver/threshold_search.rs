@@ -1,47 +1,37 @@
-//! Decision threshold tuning: pools the scores of held-out rows, and chooses the best threshold for them.
+//! Decision threshold tuning: collects the scores of held-out rows, and chooses the best threshold for them.
 
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
-use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_learn::decision::scores::ScoreDistribution;
 use sheaf_learn::decision::threshold::{ChosenThreshold, ThresholdCriterion};
-use sheaf_learn::model::Model;
 use sheaf_numeric::partial::MergeablePartial as _;
 
 use crate::driver::evaluation_requests::EvaluatedModel;
 use crate::driver::stage_runner::StageRunner;
 
-pub(super) fn pair_models_with_encodings<'a>(
-    encodings: &'a [EncodingSpec],
-    models: &'a [(FeaturePipeline, Model)],
-) -> Vec<EvaluatedModel<'a>> {
-    encodings.iter().zip(models).map(|(view, (pipeline, model))| EvaluatedModel { encoding: view, pipeline, model }).collect()
+/// A search for the threshold of one or several models, whose validation predictions are pooled.
+pub struct ThresholdSearch<'a> {
+    criterion: &'a ThresholdCriterion,
+    custom_metrics: &'a CustomMetricPlan,
+    scores: ScoreDistribution,
 }
 
-/// Chooses a threshold from the pooled validation predictions of these models. The inner error explains why none could
-/// be chosen.
-pub async fn choose_threshold(
-    runner: &mut StageRunner<'_>,
-    criterion: &ThresholdCriterion,
-    custom_metrics: &CustomMetricPlan,
-    models: &[EvaluatedModel<'_>],
-) -> Result<Result<ChosenThreshold, LearnError>, ExecutionError> {
-    let formula = criterion.metric().and_then(|name| custom_metrics.formula(name));
-    // A fixed threshold needs no predictions.
-    let to_score = if matches!(criterion, ThresholdCriterion::Fixed(_)) { &[] } else { models };
-    Ok(criterion.choose(&pool_scores(runner, formula.map(|_| custom_metrics), to_score).await?, formula))
-}
-
-/// Merges the distributions of the models' predicted probabilities on their validation rows.
-pub(super) async fn pool_scores(
-    runner: &mut StageRunner<'_>,
-    custom_metrics: Option<&CustomMetricPlan>,
-    models: &[EvaluatedModel<'_>],
-) -> Result<ScoreDistribution, ExecutionError> {
-    let mut distribution = ScoreDistribution::default();
-    for model in models {
-        distribution.merge(runner.compute(model.scores_request(custom_metrics)).await?);
+impl<'a> ThresholdSearch<'a> {
+    pub fn new(criterion: &'a ThresholdCriterion, custom_metrics: &'a CustomMetricPlan) -> Self {
+        Self { criterion, custom_metrics, scores: ScoreDistribution::default() }
     }
-    Ok(distribution)
+
+    /// Adds the predictions of a model, unless the threshold is fixed.
+    pub async fn add(&mut self, runner: &mut StageRunner<'_>, model: EvaluatedModel<'_>) -> Result<(), ExecutionError> {
+        if !matches!(self.criterion, ThresholdCriterion::Fixed(_)) {
+            let has_formula = self.criterion.metric().and_then(|name| self.custom_metrics.formula(name)).is_some();
+            self.scores.merge(runner.compute(model.scores_request(has_formula.then_some(self.custom_metrics))).await?);
+        }
+        Ok(())
+    }
+
+    /// Returns the best threshold, or the reason why there is none.
+    pub fn choose(&self) -> Result<ChosenThreshold, LearnError> {
+        self.criterion.choose(&self.scores, self.criterion.metric().and_then(|name| self.custom_metrics.formula(name)))
+    }
 }

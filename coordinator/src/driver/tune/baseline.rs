@@ -22,7 +22,7 @@ use crate::driver::evaluation_requests::EvaluatedModel;
 use crate::driver::folds::FoldResults;
 use crate::driver::holdout::HoldoutEvaluator;
 use crate::driver::stage_runner::StageRunner;
-use crate::driver::threshold_search::choose_threshold;
+use crate::driver::threshold_search::ThresholdSearch;
 
 /// The number of the baseline's trial.
 const BASELINE: usize = 1;
@@ -53,9 +53,10 @@ impl ResampledMetric {
             let (pipeline, mut model): (FeaturePipeline, Model) = context.driver.context.documents.get(hash).await?;
             let encoding = &HoldoutEvaluator::new(job, fold as u32).encoding(&pipeline);
             if let Some(rule) = &job.evaluate.threshold {
-                let evaluated = [EvaluatedModel { encoding, pipeline: &pipeline, model: &model }];
+                let mut search = ThresholdSearch::new(rule, custom_metrics);
+                search.add(runner, EvaluatedModel { encoding, pipeline: &pipeline, model: &model }).await?;
                 // A trial without a threshold has completed only if its metric needs none.
-                if let Ok(chosen) = choose_threshold(runner, rule, custom_metrics, &evaluated).await? {
+                if let Ok(chosen) = search.choose() {
                     model = with_calibration_and_threshold(&model, None, chosen.threshold);
                 }
             }
@@ -63,6 +64,7 @@ impl ResampledMetric {
             let evaluated = EvaluatedModel { encoding, pipeline: &pipeline, model: &model };
             let metrics = job.evaluate.built_in_metrics(std::iter::once(metric));
             let mut request = evaluated.assessment_request(DataSplit::Validation, metrics, custom_metrics);
+            drop(model);
             let key = AuxiliaryColumn::SamplingKey(job.fold_group().map(str::to_owned));
             request.assessment.sampling_key_column = Some(request.encoding.add_auxiliary(key));
             request.assessment.seed = job.seed;
