@@ -21,7 +21,6 @@ TOO_SMALL_FOR_FOLDS = WEIGHTS_AS_REPEATS | {"check_fit2d_1feature"}
 EXCEPTIONS = {
     "AutoClassifier": TOO_SMALL_FOR_FOLDS | {"check_sample_weights_not_overwritten"},
     "AutoRegressor": TOO_SMALL_FOR_FOLDS | {"check_fit2d_1sample"},
-    "DecisionTreeClassifier": WEIGHTS_AS_REPEATS,
     "ExtraTreesClassifier": WEIGHTS_AS_REPEATS,
     "ExtraTreesRegressor": WEIGHTS_AS_REPEATS,
     "IsolationForest": WEIGHTS_AS_REPEATS | {"check_sample_weights_not_overwritten"},

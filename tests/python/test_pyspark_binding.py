@@ -8,8 +8,10 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 from pyspark.errors import AnalysisException, UnsupportedOperationException
-from pyspark.ml.classification import DecisionTreeClassifier, GBTClassifier, LogisticRegression
+from pyspark.ml.classification import DecisionTreeClassifier, GBTClassifier, LogisticRegression, RandomForestClassifier
+from pyspark.ml.feature import StringIndexer, VectorAssembler
 from pyspark.ml.linalg import Vectors
+from pyspark.ml.regression import DecisionTreeRegressor, GBTRegressor, RandomForestRegressor
 from pyspark.sql import Window
 from pyspark.sql import functions as F
 from pyspark_case import SessionCase
@@ -116,6 +118,48 @@ class Binding(SessionCase):
         ]:
             frame = self.spark.createDataFrame(values, ["features", "label", "w"])
             self.assertEqual(learner.fit(frame).transform(frame).where("prediction = 1").count(), positives)
+
+    def assert_light_rows_are_found(self, learner, positives=10, weights=(0.01, 1.0)):
+        """Spark counts rows for `minInstancesPerNode`, so the 10 light ones get a leaf whatever they weigh."""
+        values = [(Vectors.dense(float(n < 10)), float(n < 10), weights[n >= 10]) for n in range(100)]
+        frame = self.spark.createDataFrame(values, ["features", "label", "w"])
+        scored = learner.setWeightCol("w").fit(frame).transform(frame)
+        self.assertEqual(scored.where("prediction > 0.9").count(), positives)
+
+    def test_light_rows_get_their_own_leaf(self):
+        self.assert_light_rows_are_found(DecisionTreeRegressor())
+        self.assert_light_rows_are_found(DecisionTreeRegressor(minInstancesPerNode=10), weights=(1e-6, 1e-4))
+
+    def test_light_rows_get_their_own_leaf_in_every_learner_in_full_tier(self):
+        forests = [kind(numTrees=3, seed=1) for kind in (RandomForestClassifier, RandomForestRegressor)]
+        for learner in [DecisionTreeClassifier(), *forests, GBTClassifier(), GBTRegressor(maxIter=3)]:
+            with self.subTest(learner):
+                self.assert_light_rows_are_found(learner)
+        # They are 10 rows with 0.11% of the weight.
+        self.assert_light_rows_are_found(DecisionTreeRegressor(minInstancesPerNode=11), positives=0)
+        self.assert_light_rows_are_found(DecisionTreeRegressor(minWeightFractionPerNode=0.001))
+        self.assert_light_rows_are_found(DecisionTreeRegressor(minWeightFractionPerNode=0.002), positives=0)
+
+    def index_categories(self, values):
+        frame = self.spark.createDataFrame(values, ["name", "label", "w"])
+        frame = StringIndexer(inputCol="name", outputCol="index").fit(frame).transform(frame)
+        return VectorAssembler(inputCols=["index"], outputCol="features").transform(frame)
+
+    def test_light_categories_get_their_own_leaf_in_full_tier(self):
+        frame = self.index_categories(
+            [(f"c{n % 8}", float(n % 8 == 3), 0.01 if n % 8 == 3 else 1.0) for n in range(40)]
+        )
+        for learner in (DecisionTreeRegressor(maxDepth=1), GBTRegressor(maxDepth=1, maxIter=1)):
+            scored = learner.setWeightCol("w").fit(frame).transform(frame)
+            self.assertEqual(scored.where("abs(prediction - label) > 0.05").count(), 0, learner)
+
+    def test_rules_list_the_categories_of_large_splits_in_full_tier(self):
+        # The categories beyond the most frequent ones share a bin, which goes left if their label is the smaller one.
+        frame = self.index_categories([(f"c{n:03}", float(n >= 200 or n % 2), 1.0) for n in range(600)])
+        model = RandomForestRegressor(numTrees=8, maxDepth=3, maxBins=600, seed=1).fit(frame)
+        self.assertEqual(model.featureImportances.toArray().tolist(), [1])
+        for tree in model.trees:
+            self.assertRegex(tree.toDebugString, r"If \(feature 0 in \{\d+\.0[,}]")
 
     def test_a_nan_feature_is_scored_as_in_spark(self):
         rows = self.spark.createDataFrame([(Vectors.dense(x), x) for x in [0.0] * 9 + [1.0] * 3], ["features", "label"])

@@ -22,6 +22,9 @@ from ._sql import array, constant_array
 from ._training import Floats, Trained, TrainedModel, predict_one, read_features
 from ._vectors import dense_column
 
+_MAX_WEIGHT_RATIO = 10_000
+"""The split search counts weights in units of 1/32,766 of the largest one."""
+
 
 def normalize_sum(values: Floats) -> Floats:
     """Divides values by their sum, unless that is zero."""
@@ -54,11 +57,28 @@ class Tree(Model):
         count = len(self.trained.parameters["base"])
         return list(self.trained.parameters["trees"][self.position * count : (self.position + 1) * count])
 
+    def _find_feature(self, tree_input: int) -> tuple[int, list[str]]:
+        """Returns the index in the vector and the categories of a feature, or of the feature behind an encoding."""
+        features = self.trained.features
+        if tree_input < len(features):
+            return features[tree_input]
+        return features[int(self.trained.parameters["encodings"][tree_input - len(features)]["feature"])]
+
+    def _list_left_categories(self, tree: dict[str, Any], node: int) -> list[int]:
+        """Returns the categories that go left. A split has a list of them, or a bitset of an encoding's values."""
+        stored = tree["slots"][node]
+        if not isinstance(stored, str):
+            return list(stored)
+        bitset = int.from_bytes(bytes.fromhex(stored), "little")
+        encoding = self.trained.parameters["encodings"][tree["feature"][node] - len(self.trained.features)]
+        return [slot for slot, value in enumerate(encoding["values"][:-1]) if bitset >> value & 1]
+
     def _describe_split(self, tree: dict[str, Any], node: int) -> tuple[str, str]:
-        index, names = self.trained.features[tree["feature"][node]]
+        index, names = self._find_feature(tree["feature"][node])
         left, right = f"<= {tree['threshold'][node]}", f"> {tree['threshold'][node]}"
         if tree["categorical"][node]:
-            left = f"in {{{','.join(map(str, sorted(float(names[slot]) for slot in tree['slots'][node])))}}}"
+            categories = sorted(float(names[slot]) for slot in self._list_left_categories(tree, node))
+            left = f"in {{{','.join(map(str, categories))}}}"
             right = f"not {left}"
         return f"If (feature {index} {left})", f"Else (feature {index} {right})"
 
@@ -115,7 +135,7 @@ class Tree(Model):
         gains = np.zeros(self.trained.size)
         for tree in self.copies:
             for feature, gain in zip(tree["feature"], tree["gain"], strict=True):
-                gains[self.trained.features[feature][0]] += gain
+                gains[self._find_feature(feature)[0]] += gain
         return gains
 
     def attributes(self, op: Operator) -> Attributes:
@@ -220,30 +240,55 @@ def _choose_feature_share(op: Operator, size: int) -> float:
     return min(max(math.ceil(counts[strategy]), 1), size) / size
 
 
-def _choose_leaf_size(op: Operator, frame: Frame) -> int:
-    """Returns `minInstancesPerNode` in rows of the mean weight, by which the learner estimates the size of a leaf."""
+def _choose_leaf_limits(op: Operator, frame: Frame) -> dict[str, Any]:
+    """Converts `minInstancesPerNode` and `minWeightFractionPerNode`.
+
+    The learner estimates the rows of a leaf from its weight. With uneven weights, it gets the weight of that many of
+    the lightest rows instead, which every leaf that Spark allows has.
+    """
     rows = int(op["minInstancesPerNode"])
-    if not op.get("weightCol"):
-        return rows
+    share = op["minWeightFractionPerNode"]
+    limits: dict[str, Any] = {"min_samples_leaf": rows, "min_data_per_group": 1, "cat_smooth": 1}
+    if not (share or op.get("weightCol")):
+        return limits
     weight = op.weight(frame)
-    lightest, mean = op.aggregate(frame, [f"min(nullif({weight}, 0D))", f"avg({weight})"])
-    if not lightest or math.isclose(lightest, mean):
-        return rows
-    size = max(1, math.floor(rows * lightest / mean))
-    op.warnings.append(
-        f"With weightCol, {op.name} applies minInstancesPerNode={rows} as a minimum weight of about {size * mean:.3g} "
-        "per leaf, so a leaf can have fewer heavy rows than in Spark, or need more light ones."
-    )
-    return size
+    totals = ["count(*)", f"sum({weight})", f"min(nullif({weight}, 0D))", f"max({weight})"]
+    count, total, lightest, heaviest = op.aggregate(frame, totals)
+    if not lightest:
+        return limits
+
+    # The learner's defaults suit weights of at least 1.
+    unit = min(lightest, 1)
+    limits |= {"cat_smooth": unit, "min_child_weight": 0.001 * unit}
+    is_even = math.isclose(lightest, heaviest)
+    if op.name.startswith("GBT"):
+        # A penalty would shrink the leaves of light categories far more than the others.
+        limits["cat_l2"] = 10 * unit if is_even else 0
+    if is_even:
+        return limits | {"min_samples_leaf": max(rows, math.ceil(share * count))}
+
+    if rows > 1:
+        op.warnings.append(
+            f"With weightCol, {op.name} applies minInstancesPerNode={rows} as a minimum weight of about "
+            f"{rows * lightest:.3g} per leaf, so a leaf can have fewer heavy rows than in Spark."
+        )
+    if heaviest > _MAX_WEIGHT_RATIO * lightest:
+        op.warnings.append(
+            f"The weights range from {lightest:.3g} to {heaviest:.3g}. {op.name} rounds them when it chooses splits, "
+            "so the lightest rows may not get a leaf of their own, unlike in Spark. Raise their weights if they must."
+        )
+    if op.name == "GBTClassifier":
+        # Its `min_child_weight` counts Hessians, which shrink as the model improves.
+        size = max(1, math.floor(rows * lightest / heaviest), math.ceil(share * count))
+        return limits | {"min_samples_leaf": size}
+    # The margins allow for the rounding of the weights.
+    return limits | {"min_samples_leaf": 1, "min_child_weight": max((rows - 0.5) * lightest, 0.9999 * share * total)}
 
 
 def _choose_learner(op: Operator, frame: Frame, task: str) -> dict[str, Any]:
     op.reject("validationIndicatorCol", "impurity", "minInfoGain")
     learner = {"task": task, "max_depth": op["maxDepth"], "max_bins": min(op["maxBins"], 255)}
-    learner |= {"min_samples_leaf": _choose_leaf_size(op, frame), "min_data_per_group": 1, "cat_smooth": 1}
-    if share := op["minWeightFractionPerNode"]:
-        (rows,) = op.aggregate(frame, ["count(*)"])
-        learner["min_samples_leaf"] = max(learner["min_samples_leaf"], math.ceil(share * rows))
+    learner |= _choose_leaf_limits(op, frame)
     if op.name.startswith("DecisionTree"):
         return learner | {"algorithm": "decision_tree"}
     learner["colsample_bynode"] = _choose_feature_share(op, read_features(op, frame).size)
