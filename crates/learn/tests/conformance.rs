@@ -15,7 +15,7 @@ mod cases;
 mod cluster;
 mod fingerprints;
 mod integer_program;
-mod recommenders;
+pub(crate) mod recommenders;
 mod rows;
 mod special_inputs;
 mod user_modules;

@@ -5,15 +5,21 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 use sheaf_learn::algorithms::glm::summary;
 use sheaf_learn::metrics;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
 use sheaf_learn::model::Model;
 use sheaf_learn::registry::{self, ALGORITHMS, ProgramKind};
+use sheaf_learn::stacking;
+use sheaf_learn_core::blob::SharedBlobStore;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec, ProgramState, run};
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_model_spec::task::PredictionTask;
+
+use crate::conformance::recommenders::MemoryBlobStore;
 
 fn schema(names: &[&str]) -> EncodedSchema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
@@ -32,6 +38,13 @@ fn shard(index: u32, columns: Vec<Vec<f64>>, target: Vec<f64>) -> EncodedShard {
 fn try_run(name: &str, params: Value, schema: EncodedSchema, shards: &[EncodedShard]) -> Result<String, String> {
     let program =
         registry::build(&ProgramSpec { name: name.into(), params, schema: schema.clone() }).map_err(|e| e.to_string())?;
+    if name == stacking::NAME {
+        // A worker reads the candidates from the store.
+        let store: SharedBlobStore = Arc::new(MemoryBlobStore::default());
+        let model = json!({"linear": {"task": "regression", "intercept": 0.1, "coefficients": vec![0.5; schema.width()]}});
+        store.write_temporary("linear", json!([null, model]).to_string().into_bytes()).unwrap();
+        program.scorers().into_iter().try_for_each(|scorer| scorer.load_blobs(Some(&store))).map_err(|e| e.to_string())?;
+    }
     let mut result = run(program.as_ref(), shards).map_err(|e| e.to_string())?;
     let fits = match &mut result {
         Value::Array(fits) => &mut fits[..],
@@ -198,8 +211,8 @@ fn variants(name: &str, schema: &EncodedSchema) -> Vec<Value> {
         "factorization_machine" => ["regression", "binary", "multiclass"].map(|task| json!({"task": task, "epochs": 3})).to_vec(),
         "bisecting_kmeans" | "gaussian_mixture" | "lda" => vec![json!({"k": 1}), json!({"k": 2})],
         "residual_products" => {
-            let member = json!({"algorithm": "", "weight": 1, "columns": (0..schema.features.len()), "model": linear("regression")["model"]});
-            vec![json!({"members": [member, member]})]
+            let candidate = json!(["linear", (0..schema.features.len())]);
+            vec![json!({"candidates": [candidate, candidate]})]
         }
         // These read only validation rows. The Python tests have their edge cases.
         "conformity_scores" | "residual_scale" => Vec::new(),

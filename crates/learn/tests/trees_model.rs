@@ -10,6 +10,7 @@ use sheaf_learn_core::program::{ProgramSpec, run};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_trees::category_encoding::CategoryEncoding;
+use sheaf_trees::category_set::CategorySet;
 use sheaf_trees::importance::importance;
 use sheaf_trees::model::TreeModel;
 use sheaf_trees::shap::{contributions, contributions_with_simd_level};
@@ -184,7 +185,7 @@ fn expected(tree: &DecisionTree, child: i32, shard: &EncodedShard, row: usize, k
     }
     let goes_left = match &shard.columns[tree.feature[split] as usize] {
         EncodedColumn::Code(x) if x[row] == u32::MAX => tree.missing_left[split],
-        EncodedColumn::Code(x) => tree.left_categories[split].contains(&x[row]),
+        EncodedColumn::Code(x) => tree.left_categories[split].contains(x[row]),
         column => {
             let x = column.number(row).unwrap();
             if x.is_nan() { tree.missing_left[split] } else { x <= tree.threshold[split] }
@@ -382,7 +383,87 @@ fn more_categories_than_bins_are_distinguished() {
         assert!((sum / rows - loss).abs() < 1e-9, "{more}: reported {loss}, recomputed from the model {}", sum / rows);
         assert!(loss < 0.05, "{more}: {loss}");
         let Model::Trees(trees) = &model else { panic!("{model:?}") };
-        assert!(trees.trees.iter().flat_map(|tree| &tree.feature).all(|feature| *feature < 4), "{more}");
+        assert!(trees.encodings.iter().all(|encoding| encoding.feature == 3), "{more}");
+    }
+}
+
+/// Returns 2,000 rows whose target depends on one of `count` categories. Some rows have none.
+fn many_categories(count: u32) -> (EncodedSchema, Vec<EncodedShard>) {
+    let mut shards = shards(false);
+    shards.truncate(4);
+    let mut random = MmixRng(11);
+    for shard in &mut shards {
+        let codes: Vec<u32> = (0..shard.rows).map(|row| if row % 50 == 0 { u32::MAX } else { random.below(count) }).collect();
+        shard.target = Some(codes.iter().map(|code| f64::from(code % 7) + f64::from(random.below(100)) * 0.01).collect());
+        shard.columns[3] = EncodedColumn::Code(codes.into());
+    }
+    let mut schema = schema();
+    schema.features[3].kind = FeatureKind::Categorical { names: (0..count).map(|c| format!("level {c}")).collect() };
+    (schema, shards)
+}
+
+#[test]
+fn the_size_of_a_split_does_not_grow_with_the_categories() {
+    for name in ["extra_trees", "random_forest"] {
+        for count in [200, 3_200] {
+            let (schema, shards) = many_categories(count);
+            let (model, result) = common::fit_trees(name, json!({"task": "regression", "trees": 3}), &schema, &shards);
+            let splits: usize = model.trees.iter().map(DecisionTree::splits).sum();
+            // A split and a leaf take 144 bytes in scikit-learn, without any categories.
+            for bytes in [json!(model).to_string().len(), result.to_string().len()] {
+                assert!(bytes < 200 * splits, "{name}, {count} categories: {bytes} bytes for {splits} splits");
+            }
+        }
+    }
+}
+
+/// Returns an equal model in which every categorical split lists its categories.
+fn with_listed_categories(model: &TreeModel, features: usize) -> TreeModel {
+    let mut listed = model.clone();
+    for tree in &mut listed.trees {
+        for (input, set) in tree.feature.iter_mut().zip(&mut tree.left_categories) {
+            if matches!(set, CategorySet::Bins(_)) {
+                let CategoryEncoding { feature, values } = &model.encodings[*input as usize - features];
+                let categories = (0..values.len() as u32 - 1).filter(|category| set.contains(values[*category as usize].into()));
+                *set = CategorySet::Listed(categories.collect());
+                *input = *feature;
+            }
+        }
+    }
+    listed
+}
+
+#[test]
+fn splits_on_bins_equal_lists_of_categories() {
+    let (schema, shards) = many_categories(1_500);
+    let boosting = json!({"task": "regression", "trees": 9, "random_thresholds": 1, "cat_smooth": 1, "max_cat_threshold": 200,
+        "min_data_per_group": 1});
+    let mut continued = boosting.clone();
+    continued["warm_start"] = common::fit("gradient_boosting", boosting.clone(), &schema, &shards).1["model"].clone();
+    for (name, params) in [
+        ("extra_trees", json!({"task": "regression", "trees": 2})),
+        ("extra_trees", json!({"task": "regression", "trees": 12, "max_leaves": 40})),
+        ("gradient_boosting", boosting),
+        ("gradient_boosting", continued),
+    ] {
+        let (model, result) = common::fit_trees(name, params, &schema, &shards);
+        let listed = with_listed_categories(&model, 4);
+        assert!(listed != model, "{name} has no split on bins");
+        let score = |model: &TreeModel, shard: &EncodedShard| model.scores(&schema, shard, 0..shard.rows, model.trees.len());
+
+        // Training computes its loss from the binned rows, without the model.
+        let mut squares = 0.0;
+        for shard in &shards {
+            let scores = score(&model, shard);
+            assert!(scores == score(&listed, shard), "{name}");
+            squares += scores.iter().zip(shard.target.as_ref().unwrap().iter()).map(|(a, b)| (a - b) * (a - b)).sum::<f64>();
+        }
+        assert!((squares / 4_000.0 - result["loss"].as_f64().unwrap()).abs() < 1e-9, "{name}");
+        assert!(model.leaves(&schema, &shards[0], 0..500) == listed.leaves(&schema, &shards[0], 0..500), "{name}");
+        assert!(
+            contributions(&model, &schema, &shards[0], 0..16) == contributions(&listed, &schema, &shards[0], 0..16),
+            "{name}"
+        );
     }
 }
 
@@ -588,7 +669,8 @@ fn batch_scores_with_categories_and_encodings_match_row_by_row_scores() {
             let is_set = split % 3 == 1;
             tree.categorical[split] = is_set;
             tree.feature[split] = if is_set { 3 } else { 3 + model.encodings.len() as u32 };
-            tree.left_categories[split] = (0..=CATEGORIES as u32).filter(|_| is_set && below(2) == 0).collect();
+            tree.left_categories[split] =
+                CategorySet::Listed((0..=CATEGORIES as u32).filter(|_| is_set && below(2) == 0).collect());
             tree.threshold[split] = [0.0, 7.0, 7.5, 127.0, 254.5, 255.0, f64::from(f32::MAX)][below(7)];
             tree.missing_left[split] = below(2) == 0;
         }
