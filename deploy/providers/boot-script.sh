@@ -4,7 +4,7 @@
 #   boot-script.sh gcp|azure ARGUMENT...
 #
 # VM_FETCH_BUNDLE is a command that prints the archive of deploy/vm/bundle.sh on the machine, and VM_BUNDLE_SHA256 is
-# its checksum. With VM_METADATA_URL, the worker drains on a spot notice.
+# its checksum. With VM_METADATA_URL, the worker drains on a spot notice, and not only at a shutdown.
 set -euf
 echo '#!/bin/sh'
 printf 'set -eu --'
@@ -36,11 +36,30 @@ END
 printf '%s\n' "${SHEAF_WORKER_SETUP:-}"
 cat <<'END'
 cd home
+install -m 600 /dev/null "$folder/log"
 HOME=$PWD TMPDIR=$PWD SHEAF_JOIN_TOKEN=$token setpriv --reuid=sheaf --regid=sheaf --init-groups --no-new-privs \
-  "$folder/sheaf" "$@" --listen=0.0.0.0:7435 &
+  "$folder/sheaf" "$@" --listen=0.0.0.0:7435 >"$folder/log" 2>&1 &
 worker=$!
+
+# Google's spot notice is a shutdown, which closes this script's output and waits only for units. Stopping this unit
+# drains the worker, with a single signal, while the network is still up.
+echo "trap 'kill $worker' TERM; while kill -0 $worker 2>/dev/null; do sleep 0.2; done" >"$folder/drain"
+mkdir -p /etc/systemd/system
+cat >/etc/systemd/system/sheaf-drain.service <<UNIT
+[Unit]
+Description=Drain the Sheaf worker before a shutdown
+After=network-online.target
+Wants=network-online.target
+[Service]
+ExecStart=/bin/sh $folder/drain
+KillMode=mixed
+TimeoutStopSec=35s
+UNIT
+systemctl daemon-reload
+systemctl restart sheaf-drain.service
 if [ -n "$metadata_url" ]; then
-  SHEAF_CLOUD=$cloud SHEAF_METADATA_URL=$metadata_url "$folder/sheaf-spot-watch" sh -c "kill $worker" &
+  SHEAF_CLOUD=$cloud SHEAF_METADATA_URL=$metadata_url "$folder/sheaf-spot-watch" systemctl stop sheaf-drain.service &
 fi
+tail --lines=+1 --follow --pid=$worker "$folder/log"
 wait $worker
 END

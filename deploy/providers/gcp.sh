@@ -64,6 +64,7 @@ case $action in
     ;;
   terminate)
     locate
+    # This command has no --async, so it returns only when the instance is gone.
     instances delete "$name" --zone="$zone" || { locate && exit 1; }
     ;;
   *) echo "usage: $0 launch|list|diagnose|terminate" >&2; exit 2 ;;

@@ -99,7 +99,12 @@ class CloudScripts(ManagedClusterCase):
         self.up(file)
         self.check_job()
         [host] = self.hosts.values()
-        (self.cloud / "notice").touch()
+        if name == "gcp":
+            # A shutdown stops the units, and must not continue before the worker has left.
+            self.assertEqual(host.start("systemctl", "stop", "sheaf-drain.service").wait(), 0)
+            self.assertEqual(host.start("sh", "-c", "! grep -qszx '[-]-launch' /proc/[0-9]*/cmdline").wait(), 0)
+        else:
+            (self.cloud / "notice").touch()
         wait_for(lambda: "sheaf-boot: exited with code 0" in (host.folder / "console.log").read_text())
         self.down()
         self.assertEqual(self.list_resources(), before)
