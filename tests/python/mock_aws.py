@@ -32,6 +32,7 @@ REGION = "us-east-1"
 SECRET = "dummy"
 UI_URL = "https://sheaf.test:7480"
 ROLE_KEYS = {"AccessKeyId": "role", "SecretAccessKey": SECRET, "Token": "dummy", "Expiration": "2100-01-01T00:00:00Z"}
+IAM_LISTS = ("ListAttachedRolePolicies", "ListInstanceProfilesForRole", "ListRolePolicies")
 load_model = functools.cache(botocore.session.Session().get_service_model)
 # The two commands of the AWS CLI that the user data runs. A host hides `/usr/local/bin`, where Python may be.
 AWS_CLI = f"""call() {{ curl -sSf --user cli:{SECRET} --aws-sigv4 "$@"; }}
@@ -116,6 +117,7 @@ class MockAws:
         # A test replaces this function to inject faults.
         self.intercept = lambda action, parameters, execute: execute()
         self.has_spot_notice = False
+        self.default_disk_key = "alias/aws/ebs"
         self.boot_variables = []
         self.role_actions = set()
         self.violations = []
@@ -179,6 +181,13 @@ class MockAws:
         name = parameters.get("InstanceId")
         if action == "GetConsoleOutput":
             return self.read_console(name)
+        if action == "GetEbsDefaultKmsKeyId":
+            return Response(f"<{action}Response><kmsKeyId>{self.default_disk_key}</kmsKeyId></{action}Response>")
+        if action in IAM_LISTS and "Marker" not in parameters:
+            page = f"<{action}Result><IsTruncated>true</IsTruncated><Marker>0</Marker></{action}Result>"
+            return Response(f"<{action}Response>{page}</{action}Response>")
+        if action in IAM_LISTS:
+            return self.forward(request, request.get_data().replace(b"&Marker=0", b""))
         if action in ("AttachVolume", "DetachVolume") or (name and parameters.keys() & {"Value", "InstanceType"}):
             assert self.backend.get_instance(name).state == "stopped", action
         if action == "AttachVolume":

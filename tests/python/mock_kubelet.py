@@ -173,7 +173,10 @@ class MockKubelet:
         # `minReadySeconds` counts from the time of the transition.
         since = pod["metadata"]["creationTimestamp"]
         ready = {"type": "Ready", "status": str(status.get("ready", False)), "lastTransitionTime": since}
-        return {"phase": phase, "conditions": [ready], "containerStatuses": [{"name": "sheaf", **status}]}
+        # A failing pull looks as if it had been retried for a long time.
+        started = since if image in self.images else "2020-01-01T00:00:00Z"
+        containers = [{"name": "sheaf", **status}]
+        return {"phase": phase, "startTime": started, "conditions": [ready], "containerStatuses": containers}
 
     def stop(self, uid, path):
         container = self.containers.get(uid)

@@ -129,6 +129,27 @@ class AwsChanges(AwsCase):
         wait_for(lambda: worker.state == "terminated")
         self.finish()
 
+    def test_a_new_value_of_the_connections_reaches_all_machines(self):
+        def store_driver(name):
+            connections = json.dumps([{"name": "crm", "driver": name, "uri": "crm"}])
+            self.ssm.put_parameter(Name="/team/crm", Type="SecureString", Value=connections, Overwrite=True)
+
+        def deny_reading(action, parameters, execute):
+            return error_response(400, "AccessDeniedException") if action == "GetParameter" else execute()
+
+        store_driver("first")
+        self.file["aws"]["connections_parameter"] = "/team/crm"
+        self.start("")
+        original, self.aws.intercept = self.aws.intercept, deny_reading
+        output = self.up(self.file).stderr
+        self.assertEqual(("cannot tell whether" in output, "starting coordinator" in output), (True, False))
+
+        self.aws.intercept = original
+        store_driver("second")
+        self.assertIn("the parameter /team/crm: modified", self.up(self.file).stdout)
+        self.assertIn("driver `second`", self.sheaf("data head connection://crm/t --remote", codes=(1,)).stderr)
+        self.finish()
+
     def check_rollback(self, changes, message):
         output = self.up(self.file | changes, codes=(1, 2, 5)).stderr
         self.assertIn(message, output)

@@ -1,11 +1,15 @@
-"""The smallest cluster of the provider `aws` and its preflight checks, against moto."""
+"""The smallest cluster of the provider `aws`, its preflight checks, roles and rules, against moto."""
 
 import platform
+import re
 
 from aws_case import AwsCase
+from mock_aws import error_response
 from simulated_hosts import isolate_this_process, repeating
+from werkzeug import Response
 
 setUpModule = isolate_this_process
+KEY = "arn:aws:kms:us-east-1:123456789012:key/"
 
 
 class AwsLaunch(AwsCase):
@@ -60,3 +64,80 @@ class AwsLaunch(AwsCase):
         self.refuse("aws", {"tags": {"sheaf-cluster": "another"}}, "is reserved")
         self.refuse("aws", {"read_only": ["s3://lake/database"]}, "not an allowed location")
         self.assertEqual(self.count_resources(), before)
+
+    def list_resources(self, kind, effect, action):
+        """Returns the resource of each statement of a role that names an action."""
+        statements = self.read_policy(kind)[1]
+        return [item["Resource"] for item in statements if item["Effect"] == effect and action in item["Action"]]
+
+    def test_keys_rules_and_connections_follow_the_account(self):
+        self.file["coordinators"]["count"] = 1
+        self.file["aws"] |= {"clients": ["203.0.113.7/24"], "connections_parameter": "/team/connections"}
+        parameter = {"Name": "/team/connections", "Type": "SecureString", "Overwrite": True}
+        self.ssm.put_parameter(**parameter, Value="[]")
+        self.aws.default_disk_key = f"{KEY}account"
+        actions = []
+        denied = set()
+
+        def answer(action, parameters, execute):
+            actions.append(action)
+            self.assertNotIn("WithDecryption", parameters)
+            if action in denied:
+                return error_response(403, "UnauthorizedOperation")
+            if action == "DescribeSnapshots":
+                return Response(f"<r><snapshotSet><item><kmsKeyId>{KEY}image</kmsKeyId></item></snapshotSet></r>")
+            if action == "DescribeImages":
+                text = re.sub("<encrypted>.*?</encrypted>", "", execute().text)
+                return Response(text.replace("<ebs>", "<ebs><encrypted>true</encrypted>"))
+            return execute()
+
+        def list_settings():
+            [instance] = self.list_coordinators()
+            return re.findall(rb'SHEAF_EXTERNAL_REVISION="(\w+)"', self.aws.user_data[instance.id])
+
+        self.aws.intercept = answer
+        output = self.apply().stderr
+        self.assertIn("AWSServiceRoleForEC2Spot", output)
+        self.assertEqual(
+            self.list_resources("coordinator", "Allow", "kms:CreateGrant"), [f"{KEY}account", f"{KEY}image"]
+        )
+        # SSM's reference asks for a denial on every ancestor.
+        [paths] = self.list_resources("worker", "Deny", "ssm:GetParametersByPath")
+        cluster = re.search(r"ID is (\S+)", output)[1]
+        self.assertEqual([arn.split(":parameter")[1] for arn in paths], ["/", f"/{cluster}", f"/{cluster}/"])
+        # EC2 would list the block in this form, whichever it was given.
+        self.assertIn("'203.0.113.0/24'", str(self.ec2.describe_security_groups()))
+
+        # An operator's policy for Sheaf 0.5 may lack these actions.
+        [first] = list_settings()
+        denied |= {"GetEbsDefaultKmsKeyId", "DescribeSnapshots", "GetParameter"}
+        output = self.apply().stderr
+        for text in ("`aws.disk_kms_key`", "the key of `aws.image`", "whether the parameter /team/connections has"):
+            self.assertRegex(output, f"warning: .*{text}")
+
+        denied.clear()
+        self.ssm.put_parameter(**parameter, Value="[ ]")
+        self.apply()
+        self.assertNotIn(list_settings(), ([], [first]))
+        self.assertNotIn("RevokeSecurityGroupIngress", actions)
+
+    def test_a_gateway_endpoint_serves_only_its_route_tables(self):
+        vpc = self.ec2.describe_vpcs()["Vpcs"][0]["VpcId"]
+        gateway = self.ec2.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
+        subnets = []
+        for number, service in enumerate(["s3", "dynamodb"]):
+            subnet = self.ec2.create_subnet(
+                VpcId=vpc, CidrBlock=f"172.31.20{number}.0/24", AvailabilityZone="us-east-1a"
+            )
+            subnets.append(subnet["Subnet"]["SubnetId"])
+            table = self.ec2.create_route_table(VpcId=vpc)["RouteTable"]["RouteTableId"]
+            self.ec2.associate_route_table(RouteTableId=table, SubnetId=subnets[-1])
+            self.ec2.create_route(RouteTableId=table, DestinationCidrBlock="0.0.0.0/0", GatewayId=gateway)
+            endpoint = {"ServiceName": f"com.amazonaws.us-east-1.{service}", "VpcEndpointType": "Gateway"}
+            self.ec2.create_vpc_endpoint(VpcId=vpc, RouteTableIds=[table], **endpoint)
+
+        self.file["coordinators"]["count"] = 1
+        message = f"workers in {subnets[1]} get no public address, so they cannot reach S3"
+        self.refuse("aws", {"subnets": subnets[::-1]}, message)
+        self.file["aws"]["subnets"] = subnets
+        self.assertIn(f"warning: {message}", self.apply().stderr)

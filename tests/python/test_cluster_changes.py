@@ -1,6 +1,7 @@
 """Rejected and failed changes of a cluster from `sheaf cluster up`, and the loss of its only coordinator."""
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -10,6 +11,7 @@ import urllib.request
 
 from local_cluster_case import LocalClusterCase
 from managed_cluster import wait_for
+from mock_server import mock_server
 
 
 @contextlib.contextmanager
@@ -66,6 +68,56 @@ class ClusterChanges(LocalClusterCase):
             self.assertIn("was rolled back", errors)
             self.assertEqual(self.read_maximum(), 1)
         self.check_state()
+        self.down()
+
+    def test_credentials_and_connections_are_rotated_and_kept(self):
+        url, requests = self.enterContext(mock_server(lambda _: (403, {}, b"")))
+        store = {"AWS_ENDPOINT_URL": url, "AWS_ALLOW_HTTP": "true", "AWS_REGION": "us-east-1"}
+        other_shell = self.environment | store | {"AWS_METADATA_ENDPOINT": url}
+        keys = {"AWS_ACCESS_KEY_ID": "first", "AWS_SECRET_ACCESS_KEY": "hunter2", "AWS_SESSION_TOKEN": "hunter2"}
+        connections = json.dumps([{"name": "crm", "driver": "absent", "uri": "hunter2"}])
+        self.file["allow"].append("s3://lake/data")
+        self.workers["min"] = 1
+
+        def apply(variables, flags="--no-trial", **options):
+            self.environment = other_shell | variables
+            done = self.up(self.file, flags, **options)
+            self.environment = other_shell
+            self.assertNotIn("hunter", done.stdout + done.stderr)
+            return done.stdout + done.stderr
+
+        def check_access(key):
+            """Asserts that a worker has the connection and this key, without a session token."""
+            self.assertIn("driver `absent`", self.sheaf("data head connection://crm/t --remote", codes=(1,)).stderr)
+            requests.clear()
+            self.sheaf("data head s3://lake/data/t.csv --remote", codes=(1, 2, 3, 4))
+            used = {re.search(r"Credential=(\w+)", item.headers["Authorization"])[1] for item in requests}
+            self.assertEqual((used, {item.headers["X-Amz-Security-Token"] for item in requests}), ({key}, {None}))
+
+        apply(keys | {"SHEAF_CONNECTIONS": connections})
+        coordinator = self.find_processes("coordinator")
+        self.assertRegex(apply({}), "(?s)settings: none.*keeps .*SHEAF_CONNECTIONS")
+        self.assertEqual(self.find_processes("coordinator"), coordinator)
+
+        # Sheaf 0.5 recorded nothing about the variables.
+        record = json.loads((self.home / "cluster.json").read_text())
+        del record["rollout"]["applied"]["external"]
+        (self.home / "cluster.json").write_text(json.dumps(record))
+        output = apply({"AWS_ACCESS_KEY_ID": "second", "AWS_SECRET_ACCESS_KEY": "hunter3"})
+        self.assertIn("$AWS_ACCESS_KEY_ID: (hidden) -> (hidden)", output)
+        self.assertIn("$AWS_SESSION_TOKEN: (hidden) -> unset", output)
+        self.assertIn("was rolled back", apply({"SHEAF_CONNECTIONS": "["}, codes=(2,)))
+        check_access("second")
+        self.assertNotIn(
+            "hunter", (self.home / "cluster.json").read_text() + (self.home / "autoscale.yaml").read_text()
+        )
+
+        (self.folder / ".aws").mkdir()
+        (self.folder / ".aws/credentials").touch()
+        output = apply({"SHEAF_CONNECTIONS": ""}, "--dry-run")
+        self.assertRegex(output, r"(?s)\$SHEAF_CONNECTIONS: \(hidden\) -> unset.*\.aws/credentials: modified")
+        self.kill_coordinator()
+        self.assertRegex(apply({}, "--dry-run"), "warning: this shell lacks .*SHEAF_CONNECTIONS")
         self.down()
 
     def read_backup_metric(self, name):

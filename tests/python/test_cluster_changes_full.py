@@ -79,6 +79,22 @@ class ClusterChanges(LocalClusterCase):
         self.assertEqual(pq.read_table(self.folder / "more/out")["text"].to_pylist(), [f"hello {guest}"] * 100)
         self.down()
 
+    def test_up_waits_for_each_batch_and_a_rollback_keeps_the_old_workers(self):
+        self.workers |= {"min": 3, "max": 3}
+        self.up(self.file)
+        self.wait_for_workers(3)
+        old = set(self.find_processes("worker"))
+        output = self.up(self.file | {"workers": self.workers | {"setup": ["echo no $((6 * 7)); false"]}}, codes=(1,))
+        self.assertRegex(output.stderr, "(?s)was rolled back.*no 42")
+        self.assertEqual(len(old & set(self.find_processes("worker"))), 2)
+
+        self.wait_for_workers(3)
+        self.workers["threads"] = 2
+        self.assertIn("to be replaced: 1", self.up(self.file).stderr)
+        ready = [worker for worker in self.ask("cluster status")["workers"] if worker["state"] != "draining"]
+        self.assertEqual({worker["threads"] for worker in ready}, {2})
+        self.down()
+
     def test_up_converges_after_a_kill_at_each_step(self):
         steps = ["starting coordinator", "waiting for", "running a trial job"]
         for step in ["the cluster's ID", *steps]:

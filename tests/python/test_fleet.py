@@ -51,6 +51,44 @@ class FleetTest(ElasticCase):
             # The first worker has joined twice, and the second one once.
             self.assertEqual((cluster.root / "log").read_text().count("worker joined"), 3)
 
+    def test_a_compatible_worker_works_until_its_successor_has_joined(self):
+        gate = self.directory / "open"
+        with self.start(WORKERS | {"min": 1, "max": 2, "idle": "10m"}) as cluster:
+            cluster.wait_for_workers(1)
+            first = cluster.list_launched()
+            cluster.change_workers(setup=["until [ -e open ]; do sleep 0.1; done"])
+            cluster.finish(cluster.submit("small.yaml"))
+            self.assertEqual([worker["pid"] for worker in cluster.ask("cluster status")["workers"]], first)
+            gate.touch()
+            cluster.wait_for_exit(first)
+            cluster.wait_for_workers(1)
+            self.assertEqual(cluster.read_autoscaler()["launch_failures"], 0)
+
+    def test_slow_terminations_delay_no_launch_and_are_requested_once(self):
+        # There are more unknown machines than terminations can run at once.
+        machines = self.directory / "machines"
+        machines.mkdir()
+        names = [f"old-{number}" for number in range(10)]
+        for name in names:
+            (machines / name).touch()
+        calls = self.directory / "calls"
+        calls.touch()
+        terminate = """echo "$SHEAF_LAUNCH_ID" >>calls
+            while [ -e calls ] && [ ! -e open ]; do sleep 0.5; done
+            rm -f machines/$SHEAF_LAUNCH_ID"""
+        command = {
+            "launch": ["sh", "-c", 'touch "machines/$SHEAF_LAUNCH_ID"'],
+            "list": ["ls", "machines"],
+            "terminate": ["sh", "-c", terminate],
+        }
+        with self.start(WORKERS | {"max": 11, "boot_time": "1s"}, "command", id="test", command=command) as cluster:
+            cluster.wait_until(lambda: len(calls.read_text().split()) == 8, "the terminations")
+            cluster.submit("small.yaml")
+            cluster.wait_until(lambda: any(machines.glob("w*")), "a launch")
+            (self.directory / "open").touch()
+            cluster.wait_until(lambda: not any(machines.glob("old-*")), "the deletions")
+            self.assertEqual(sorted(calls.read_text().split()), names)
+
     def test_a_failed_launch_shows_its_output_without_credentials(self):
         setup = ['echo "secret $SHEAF_SECRET"']
         with self.start(WORKERS | {"arguments": ["--allow-pyton"], "setup": setup}) as cluster:

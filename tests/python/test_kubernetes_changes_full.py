@@ -117,6 +117,33 @@ class KubernetesChanges(KubernetesCase):
         self.kubectl("delete serviceaccount lake")
         self.check_state_and_remove()
 
+    def test_a_rotated_secret_and_limits_on_disk(self):
+        def read_disk_request():
+            [worker] = self.list_workers()
+            return worker["spec"]["containers"][0]["resources"]["requests"].get("ephemeral-storage")
+
+        container = {"envFrom": [{"secretRef": {"name": "keys"}}]}
+        file = change(self.build_file(count=1), workers={"min": 1, "max": 1})
+        file["kubernetes"]["container"] |= container
+        self.kubectl("create secret generic keys --from-literal=KEY=hunter2")
+        self.up(file)
+        coordinators = self.identify_coordinators()
+        self.assertIn("settings: none", self.up(file).stdout)
+        self.assertEqual((self.identify_coordinators(), read_disk_request()), (coordinators, "10Gi"))
+
+        # The new worker is launched under a limit that does not allow the default request.
+        limits = [{"type": "Container", "max": {"ephemeral-storage": "2Gi"}}]
+        self.call("POST", "limitranges", {"metadata": {"name": "disk"}, "spec": {"limits": limits}})
+        self.call("PATCH", "secrets/keys", {"stringData": {"KEY": "hunter3"}})
+        self.assertIn("secret/keys: modified", self.up(file).stdout)
+        self.assertNotEqual(self.identify_coordinators(), coordinators)
+        self.assertEqual(read_disk_request(), "2Gi")
+
+        own = {"containers": [{"name": "sheaf", "resources": {"limits": {"ephemeral-storage": "1Gi"}}}]}
+        self.up(change(file, kubernetes={"worker_pod": own}))
+        self.assertEqual(read_disk_request(), "1Gi")
+        self.down()
+
     def check_python_job(self):
         (self.folder / "src").mkdir()
         (self.folder / "src/setting.py").write_text(FUNCTION)
@@ -144,7 +171,9 @@ class KubernetesChanges(KubernetesCase):
 
     def test_typos_neither_wedge_a_new_group_nor_stop_a_running_one(self):
         file = self.build_file()
-        done = self.up(change(file, kubernetes={"storage_class": "fats"}), timeout="15s", codes=(5,))
+        settings = {"storage_class": "fats", "ui_service": {"spec": {"type": "LoadBalancer"}}}
+        done = self.up(change(file, kubernetes=settings, ui={"url": "https://ui.test"}), timeout="15s", codes=(5,))
+        self.assertIn("add `sessionAffinity: None`", done.stderr)
         self.assertIn("unbound immediate PersistentVolumeClaims", done.stderr)
         misspelled = change(file, kubernetes={"image": "shaef"})
         self.assertIn("ImagePullBackOff", self.up(misspelled, codes=(2,)).stderr)

@@ -12,9 +12,14 @@ class KubernetesLaunch(KubernetesCase):
         file = self.build_file()
         file["coordinators"]["count"] = 1
         file["workers"] |= {"max": 1, "idle": "1h"}
+        file["ui"] = {"url": "https://ui.example.net"}
+        file["kubernetes"]["ui_service"] = {"spec": {"type": "LoadBalancer"}}
         self.up(file, "--no-trial")
+        # AWS's load balancers reject any other value.
+        self.assertEqual({item["spec"]["sessionAffinity"] for item in self.call("GET", "services")["items"]}, {"None"})
         self.assertEqual(self.list_workers(), [])
         self.check_job("/shared/data/rows.csv")
-        self.assertEqual(len(self.list_workers()), 1)
+        [worker] = self.list_workers()
+        self.assertEqual(worker["spec"]["containers"][0]["resources"]["requests"]["ephemeral-storage"], "10Gi")
         self.down()
         self.assertEqual(self.kubectl(f"get {KINDS} --output=name"), before)
