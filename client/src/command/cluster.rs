@@ -161,7 +161,7 @@ fn describe_autoscaler(status: &v1::AutoscalerStatus) -> String {
         "autoscaling from {min_workers} to {max_workers} {provider} workers: {desired_workers} needed, {starting_workers} starting"
     )];
     if status.outdated_workers > 0 {
-        lines.push(format!("outdated workers that are being stopped: {}", status.outdated_workers));
+        lines.push(format!("outdated workers that are being replaced: {}", status.outdated_workers));
     }
     if let Some((spent, limit)) = status.monthly_spending.zip(status.monthly_spending_limit) {
         lines.push(format!("spent this month: {spent:.4} of at most {limit}"));
