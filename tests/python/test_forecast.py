@@ -53,8 +53,20 @@ class Forecasts(ForecastCase):
         """The archive has a model with a known price, its history with gaps, and what that release predicted."""
         with tarfile.open(Path(__file__).parent / "released_records" / "forecast.tar.xz") as archive:
             archive.extractall(self.folder, filter="data")
-        rows = self.forecast("released@1", pd.read_parquet(self.folder / "released.parquet"))
-        pd.testing.assert_frame_equal(rows, self.read("expected.parquet"), check_exact=True)
+        history = pd.read_parquet(self.folder / "released.parquet")
+        # A series that has ended is skipped.
+        ended = history.dropna(subset="units").head(5).assign(region="ended")
+        pd.concat([history, ended]).to_parquet(self.folder / "history.parquet", index=False)
+        result = self.ask("predict released@1 --table rows=history.parquet --to released-future")
+        self.assertRegex(str(result["warnings"]), "series that are skipped.*such as `ended")
+        pd.testing.assert_frame_equal(self.read("released-future"), self.read("expected.parquet"), check_exact=True)
+
+    def test_a_model_of_version_0_5_predicts_as_it_did(self):
+        """Its history has a season, a flagged peak, a text column and a level shift."""
+        with tarfile.open(Path(__file__).parent / "released_records" / "forecast_0_5.tar.xz") as archive:
+            archive.extractall(self.folder, filter="data")
+        rows = self.forecast("recent@1", pd.read_parquet(self.folder / "recent.parquet"))
+        pd.testing.assert_frame_equal(rows, self.read("recent-expected.parquet"), check_exact=True)
 
     def test_only_a_champion_with_the_same_features_is_replaced_in_full_tier(self):
         with tarfile.open(Path(__file__).parent / "released_records" / "forecast.tar.xz") as archive:

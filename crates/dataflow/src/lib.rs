@@ -19,6 +19,7 @@ pub mod features;
 mod fitted_pipeline;
 pub mod forecast;
 pub mod forecast_calendar;
+mod forecast_range;
 pub mod group_folds;
 pub mod local_prepare;
 pub mod matrix;

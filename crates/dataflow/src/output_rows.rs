@@ -8,6 +8,7 @@ use sheaf_learn::model::Model;
 use sheaf_statistics::drift::DriftCounts;
 
 use crate::features::FitError;
+use crate::forecast_range::ImplausibleForecasts;
 use crate::matrix::{CompiledMatrix, FeatureMatrixSpec};
 use crate::prepared::PreparedShard;
 use crate::score::{CompiledScorer, ScorerSpec};
@@ -120,6 +121,9 @@ impl CompiledRows {
         let output = self.transform(shard)?;
         let CompiledRows::Scores(scorer) = self else { return Ok(output) };
         scorer.count_skew(&shard.batch, skew)?;
+        if scorer.checks_forecast_range {
+            skew.forecasts.merge(ImplausibleForecasts::find(&shard.batch, &output)?);
+        }
         if let Some(drift_counts) = drift_counts {
             scorer.update_drift_counts(&shard.batch, &output, drift_counts)?;
         }

@@ -22,6 +22,7 @@ use sheaf_statistics::drift::DriftSpec;
 
 use crate::encoding::{EncodingSpec, ModelPredictor};
 use crate::features::{FeatureType, FitError};
+use crate::forecast_range::RANGE_COLUMNS;
 use crate::score::recommendations::RecommenderColumns;
 pub use crate::scorer_spec::ScorerSpec;
 use crate::skew::{SkewCounts, SkewDetector};
@@ -59,6 +60,9 @@ impl ScorerSpec {
         let mut columns = self.model_inputs();
         columns.extend(self.key.iter().chain(&self.keep).cloned());
         columns.extend(self.drift.iter().flat_map(|drift| drift.slices.clone()));
+        if self.checks_forecast_range {
+            columns.extend(RANGE_COLUMNS.map(String::from));
+        }
         columns.sort();
         columns.dedup();
         columns
@@ -100,6 +104,7 @@ impl ScorerSpec {
             output,
             passthrough_indices,
             drift: self.drift.clone(),
+            checks_forecast_range: self.checks_forecast_range,
             skew: SkewDetector::new(&self.pipeline, &self.skew_reference),
             schema: Arc::new(Schema::new(fields)),
         })
@@ -116,6 +121,7 @@ pub struct CompiledScorer {
     passthrough_indices: Vec<usize>,
     drift: Option<Arc<DriftSpec>>,
     skew: SkewDetector,
+    pub(crate) checks_forecast_range: bool,
     schema: SchemaRef,
 }
 

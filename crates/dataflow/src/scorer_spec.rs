@@ -32,6 +32,9 @@ pub struct ScorerSpec {
     /// The missing-value markers of the training data.
     #[serde(default, skip_serializing_if = "SkewReference::is_empty")]
     pub skew_reference: SkewReference,
+    /// Whether the rows are the future of a forecast, whose predictions are compared with the past of each series.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_forecast_range: bool,
     /// The drift monitoring to perform while scoring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "watch")]
@@ -49,6 +52,7 @@ impl ScorerSpec {
             details: PredictionDetails::default(),
             mean_contributions: Vec::new(),
             skew_reference: SkewReference::default(),
+            checks_forecast_range: false,
             drift: None,
         }
     }

@@ -7,13 +7,13 @@
 //! |---|---|
 //! | No category `NA` | `NA`, or another missing-value marker |
 //! | The category `NA` | Nulls, but never `NA` |
-//! | String keys, such as the users of a recommender | Nulls |
+//! | String keys, such as the users of a recommender | Nulls or markers |
 //! | The category `01067` | `1067`, or another spelling that training did not have |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::OnceLock;
 
-use arrow::array::{Array as _, ArrayRef, RecordBatch};
+use arrow::array::{ArrayRef, RecordBatch};
 use serde::{Deserialize, Serialize};
 use sheaf_job::Job;
 use sheaf_statistics::drift::HistogramGrid;
@@ -23,6 +23,7 @@ use crate::features::column_types::{cast_to, to_f64};
 use crate::features::distinct::map_strings;
 use crate::features::{FeatureOp, FeatureType, FitError};
 use crate::fitted_pipeline::FeaturePipeline;
+use crate::forecast_range::ImplausibleForecasts;
 
 /// The strings that pandas' `read_csv` turns into null by default.
 const PANDAS_MARKERS: [&str; 19] = [
@@ -199,9 +200,12 @@ impl SkewDetector {
     /// Adds the suspicious values among prepared rows to `counts`.
     pub(crate) fn count(&self, rows: &RecordBatch, counts: &mut SkewCounts) -> Result<(), FitError> {
         for key in &self.keys {
-            let null_keys = rows.column_by_name(key).map_or(0, |array| array.logical_null_count()) as u64;
-            if null_keys > 0 {
-                counts.add(key.clone(), ColumnSkew { null_keys, ..ColumnSkew::default() });
+            let Some(array) = rows.column_by_name(key) else { continue };
+            let array = cast_to(key, array, FeatureType::Text)?;
+            let is_missing = map_strings(&array, FeatureType::Text, true, |text| PANDAS_MARKERS.contains(&text));
+            let missing_keys = is_missing.into_iter().filter(|is_missing| *is_missing).count() as u64;
+            if missing_keys > 0 {
+                counts.add(key.clone(), ColumnSkew { missing_keys, ..ColumnSkew::default() });
             }
         }
         for known in &self.columns {
@@ -275,9 +279,12 @@ fn keep_smallest<T: Ord>(example: &mut Option<T>, other: Option<T>) {
     *example = example.take().into_iter().chain(other).min();
 }
 
-/// The suspicious values among scored rows, by column.
+/// The suspicious values among scored rows, by column, and among their forecasts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SkewCounts(BTreeMap<String, ColumnSkew>);
+pub struct SkewCounts {
+    columns: BTreeMap<String, ColumnSkew>,
+    pub(crate) forecasts: ImplausibleForecasts,
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct ColumnSkew {
@@ -285,7 +292,8 @@ struct ColumnSkew {
     null_rows: u64,
     /// Those of these markers that no scored row has.
     absent_markers: BTreeSet<String>,
-    null_keys: u64,
+    /// The number of keys that are null or a marker.
+    missing_keys: u64,
     /// A marker that was no ordinary value in training.
     unknown_marker: Option<String>,
     unknown_marker_rows: u64,
@@ -297,14 +305,15 @@ struct ColumnSkew {
 impl SkewCounts {
     /// Adds the counts of other rows. The result depends neither on the order nor on the sizes of the parts.
     pub fn merge(&mut self, other: Self) {
-        other.0.into_iter().for_each(|(column, found)| self.add(column, found));
+        other.columns.into_iter().for_each(|(column, found)| self.add(column, found));
+        self.forecasts.merge(other.forecasts);
     }
 
     fn add(&mut self, column: String, found: ColumnSkew) {
         let initial = || ColumnSkew { absent_markers: found.absent_markers.clone(), ..ColumnSkew::default() };
-        let total = self.0.entry(column).or_insert_with(initial);
+        let total = self.columns.entry(column).or_insert_with(initial);
         total.absent_markers.retain(|marker| found.absent_markers.contains(marker));
-        total.null_keys += found.null_keys;
+        total.missing_keys += found.missing_keys;
         total.null_rows += found.null_rows;
         total.unknown_marker_rows += found.unknown_marker_rows;
         total.respelled_rows += found.respelled_rows;
@@ -314,11 +323,12 @@ impl SkewCounts {
 
     /// Returns the warnings for the user.
     pub fn list_warnings(&self) -> Vec<String> {
-        let mut warnings: Vec<String> = self.0.iter().flat_map(|(column, found)| found.describe(column)).collect();
+        let mut warnings: Vec<String> = self.columns.iter().flat_map(|(column, found)| found.describe(column)).collect();
         if warnings.len() > MAX_WARNINGS {
             let omitted = warnings.split_off(MAX_WARNINGS).len();
             warnings.push(format!("{omitted} more warnings about values that differ from those of training are omitted"));
         }
+        warnings.extend(self.forecasts.describe());
         warnings
     }
 }
@@ -345,11 +355,11 @@ impl ColumnSkew {
                 markers.join(" or ")
             ));
         }
-        if self.null_keys > 0 {
+        if self.missing_keys > 0 {
             warnings.push(format!(
-                "column `{column}` is null {}; if a reader has turned a value such as \"NA\" into null, these predictions are \
-                 wrong: pass `keep_default_na=False` to pandas",
-                in_rows(self.null_keys)
+                "column `{column}` is null or a marker such as \"NA\" {}; pandas reads such markers as null and other readers do \
+                 not, so these predictions are right only if the rows were read as in training",
+                in_rows(self.missing_keys)
             ));
         }
         if let Some((scored, trained)) = &self.respelled {

@@ -23,6 +23,7 @@ use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::score::ScorerSpec;
 use sheaf_requests::job_request::PredictRequest;
+use sheaf_table_spec::forecast::ExampleSelection;
 
 /// Returns the scorer for a prediction request: the artifact's pipeline and model, with the requested output columns.
 pub fn build_scorer(artifact: ModelArtifact, request: &PredictRequest) -> ScorerSpec {
@@ -44,7 +45,8 @@ pub fn scored_output(
     monitor: Option<&drift_monitor::DriftMonitor>,
     prepared_schema: &Schema,
 ) -> OutputRows {
-    OutputRows::Scores(Box::new(
-        build_scorer(artifact, request).with_monitoring(monitor.map(|monitor| monitor.drift_spec.clone()), prepared_schema),
-    ))
+    let selection = request.job.forecast.as_ref().map(|forecast| &forecast.examples.selection);
+    let checks_forecast_range = selection == Some(&ExampleSelection::Future);
+    let scorer = ScorerSpec { checks_forecast_range, ..build_scorer(artifact, request) };
+    OutputRows::Scores(Box::new(scorer.with_monitoring(monitor.map(|monitor| monitor.drift_spec.clone()), prepared_schema)))
 }

@@ -14,6 +14,8 @@ const MAX_EXPLAINED_TARGET: f64 = 100.0;
 /// With the robust features, the bound follows the series' largest change, so that rare orders keep their size. It is at
 /// least one of these, without and with known columns.
 const MIN_TARGET_BOUNDS: [f64; 2] = [5.0, 20.0];
+/// The bound in a period in which many series had a peak that no column can explain.
+const MAX_PEAK_TARGET: f64 = 2.0;
 /// A forecast is implausible if it leaves the series' range by these fractions of the range's width and of its magnitude.
 const RANGE_MARGIN: f64 = 0.4;
 const MAGNITUDE_MARGIN: f64 = 0.2;
@@ -88,7 +90,14 @@ pub fn build_examples(settings: &ExampleSettings, rows: &SeriesRows) -> Result<V
             let (level, scale) = choose_level_and_scale(&features, settings.predicts_ratio);
             let margin = (RANGE_MARGIN * (range[1] - range[0])).max(MAGNITUDE_MARGIN * range[0].abs().max(range[1].abs()));
             let target = point.value;
-            let scaled_target = target.map(|target| if scale > 0.0 { (target - level) / scale } else { 0.0 });
+            // The learner must not learn what the baseline owns, or it would spread a peak over the neighboring dates.
+            let is_peak = !is_explained && shared_peaks.binary_search(&(series.first_period + point.period)).is_ok();
+            let max_change = max_correction.or(is_peak.then_some(MAX_PEAK_TARGET * features.scale));
+            let learned = match max_change.filter(|_| features.baseline > 0.0 || !settings.predicts_ratio) {
+                Some(change) => target.map(|target| target.max(features.baseline - change).min(features.baseline + change)),
+                None => target,
+            };
+            let scaled_target = learned.map(|target| if scale > 0.0 { (target - level) / scale } else { 0.0 });
             examples.push(ForecastExample {
                 origin_row: start.row,
                 origin_time: start.time,

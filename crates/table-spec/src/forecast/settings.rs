@@ -109,7 +109,7 @@ impl ExampleSettings {
         self.calendar.as_ref()?.zone.as_deref()
     }
 
-    fn opening_hours(&self) -> Option<&OpeningHours> {
+    pub(super) fn opening_hours(&self) -> Option<&OpeningHours> {
         self.calendar.as_ref()?.open.as_ref()
     }
 

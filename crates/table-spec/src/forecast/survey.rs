@@ -337,12 +337,21 @@ impl SeriesSurvey {
         self.find(fact).map_or(0, |total| total.series)
     }
 
-    /// Returns the ascending numbers of the periods in which many series had a peak, or many had a dip.
-    pub fn list_shared_peaks(&self) -> Vec<i64> {
+    /// Returns the ascending numbers of the periods in which many series had a peak, or many had a dip. Days that
+    /// stand out every month, such as paydays, are left to the learner, which knows the day of the month.
+    pub fn list_shared_peaks(&self, settings: &ExampleSettings) -> Vec<i64> {
         let series = self.count_series(SeriesFact::End);
         let spikes = self.list(SeriesFact::Peak).chain(self.list(SeriesFact::Dip));
         let shared = spikes.filter(|spike| spike.series >= MIN_SHARING_SERIES && MAX_SERIES_PER_SHARER * spike.series >= series);
-        shared.map(|spike| spike.key).collect::<BTreeSet<_>>().into_iter().collect()
+        let periods: BTreeSet<i64> = shared.map(|spike| spike.key).collect();
+
+        let is_daily = settings.frequency.is_some_and(|frequency| frequency.seconds() == DAY_SECONDS);
+        let days_per_week = settings.opening_hours().map_or(7, OpeningHours::count_per_week) as i64;
+        let is_monthly = |period: i64| {
+            let other_months = [-2, -1, 1, 2].into_iter().map(|months| period + months * 52 * days_per_week / 12);
+            is_daily && other_months.filter(|day| periods.range(day - 2..=day + 2).next().is_some()).count() >= 2
+        };
+        periods.iter().copied().filter(|period| !is_monthly(*period)).collect()
     }
 
     /// Returns the warnings of a survey that checked the series against these settings.
