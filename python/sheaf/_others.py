@@ -67,6 +67,9 @@ def compare(
 ) -> Comparison:
     """Evaluates models on the same rows, and finds the rows on which their predictions differ most.
 
+    Labeled rows that one of the models was trained on are left out. A warning says so, or why it was not possible; it
+    is printed, and kept in `details["warnings"]`.
+
     Parameters
     ----------
     models
@@ -100,7 +103,7 @@ def compare(
         arguments += [f"--keep={','.join(keep)}"] if keep else []
         command = ["models", "compare", *references, *arguments]
         facts = registry.call_json(command)
-        return Comparison(facts, registry.call(command).decode())
+        return Comparison(facts, registry.call(command, quiet=True).decode())
 
 
 def _check_in_registry(model: Model, registry: RegistryHandle) -> None:

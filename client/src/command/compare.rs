@@ -2,7 +2,7 @@
 //!
 //! Scores the same rows with each model, as `sheaf predict` does, and computes the task's default metrics. Each model
 //! is tested against the first with DeLong's test (AUC) or a paired bootstrap. Rows are then ranked by how much the
-//! predictions differ.
+//! predictions differ. Labeled rows that any of the models was trained on are left out.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::score::{match_imported_names, pipeline_features, set_scoring_input};
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
+use sheaf_dataflow::training_profile::seen_rows::{self, OverlapReview, RowOverlap};
 use sheaf_dataset::Dataset;
 use sheaf_errors::{ErrorCode, ExecutionError, ExitReason};
 use sheaf_job::{ConfidenceSpec, Job};
@@ -29,8 +30,10 @@ use sheaf_learn_core::program::{self, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::models::{ModelRecord, ModelRegistry};
+use sheaf_registry::profile::TrainingProfile;
 use sheaf_requests::job_request::pin_now;
 use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_statistics::row_sketch::RowSketch;
 use sheaf_storage::error::DataError;
 use sheaf_table_spec::table_version::split_flag_name;
 use sheaf_table_spec::{ColumnRoles, LabelUse};
@@ -70,8 +73,16 @@ struct ComparedModel {
     reference: String,
     record: ModelRecord,
     artifact: ModelArtifact,
+    /// The rows that the model was trained on, if they are known.
+    training_rows: Option<RowSketch>,
     /// Index of the prepared table that this model scores.
     table_index: usize,
+}
+
+impl ComparedModel {
+    fn add_context(&self, error: CommandError) -> CommandError {
+        CommandError { message: format!("{}: {}", self.reference, error.message), ..error }
+    }
 }
 
 /// A model's predictions and metrics for all rows.
@@ -91,8 +102,39 @@ struct ModelScores {
     threshold: f64,
     /// True if the rows have neither weights nor groups, which DeLong's test requires.
     supports_delong: bool,
+    /// The position of each row among the prepared rows.
+    row_numbers: Vec<usize>,
+    /// The input of the metrics: the scores followed by the bootstrap keys. `None` if there are no labels to evaluate against.
+    labeled_shards: Option<Vec<EncodedShard>>,
+    /// The sketch of the model's training rows, or the warning that it does not apply. `None` if no metrics are compared.
+    sketch: Option<Result<Arc<RowSketch>, String>>,
+    /// The answer of that sketch for each row.
+    is_training_row: Vec<Option<bool>>,
     /// Metrics and their bootstrap replicates; `None` if there are no labels to evaluate against.
     metrics: Option<AssessmentResult>,
+}
+
+impl ModelScores {
+    /// Removes the rows for which `is_kept` is false.
+    fn retain_rows(&mut self, is_kept: &[bool]) {
+        fn retain<T>(values: &mut Vec<T>, is_kept: &[bool], values_per_row: usize) {
+            let mut flags = is_kept.iter().flat_map(|is_kept| std::iter::repeat_n(*is_kept, values_per_row));
+            values.retain(|_| flags.next() == Some(true));
+        }
+        retain(&mut self.scores, is_kept, self.outputs);
+        retain(&mut self.target, is_kept, 1);
+        retain(&mut self.bootstrap_keys, is_kept, 1);
+        retain(&mut self.row_numbers, is_kept, 1);
+        retain(&mut self.is_training_row, is_kept, 1);
+        self.id_columns.iter_mut().for_each(|values| retain(values, is_kept, 1));
+
+        let mut first_row = 0;
+        for shard in self.labeled_shards.iter_mut().flatten() {
+            let rows: Vec<usize> = (0..shard.rows).filter(|row| is_kept[first_row + row]).collect();
+            first_row += shard.rows;
+            *shard = shard.take_rows(&rows, DataSplit::Train);
+        }
+    }
 }
 
 /// Prepared rows, shared by all models that have the same SQL and tables.
@@ -120,7 +162,8 @@ impl ComparisonRequest {
                 &record.sha256,
             )
             .await?;
-            models.push(ComparedModel { reference: reference.clone(), record, artifact, table_index });
+            let training_rows = TrainingProfile::load_training_rows(&registry.documents(), &record).await?;
+            models.push(ComparedModel { reference: reference.clone(), record, artifact, training_rows, table_index });
         }
         let task = models[0].artifact.model.task();
         if let Some(other) = models.iter().find(|model| model.artifact.model.task() != task) {
@@ -142,12 +185,22 @@ impl ComparisonRequest {
         let mut model_scores = Vec::new();
         for model in &models {
             let scores = score_model(&args, model, &tables[model.table_index], primary_target.as_ref(), execution).await;
-            model_scores.push(scores.map_err(|e| CommandError { message: format!("{}: {}", model.reference, e.message), ..e })?);
+            model_scores.push(scores.map_err(|error| model.add_context(error))?);
         }
-        let result = comparison_json(&args, &models, &model_scores)?;
+        let warnings = exclude_training_rows(&args, &models, &mut model_scores);
+        // Bootstrap replicates are needed only to compare two or more models.
+        let replicates = if models.len() > 1 { args.replicates } else { 0 };
+        for (model, scored) in models.iter().zip(&mut model_scores) {
+            let Some(shards) = scored.labeled_shards.take() else { continue };
+            let metrics = compute_metrics(&model.artifact.model, scored.outputs, replicates, &shards);
+            scored.metrics = Some(metrics.map_err(|error| model.add_context(error))?);
+        }
+        let mut result = comparison_json(&args, &models, &model_scores)?;
+        result["warnings"] = json!(warnings);
         Ok(InspectionReport {
             text: comparison::model_comparison(&result, &context.style),
             json: result,
+            warnings,
             ..InspectionReport::default()
         })
     }
@@ -260,7 +313,7 @@ fn target_spec(compared: &ComparedModel, primary_target: Option<&TargetSpec>, co
     (task.has_metrics() && !task.is_evaluated_without_target()).then(|| TargetSpec { column: column.to_owned(), ..spec })
 }
 
-/// Scores the prepared rows with one model, and computes its metrics if there are labels.
+/// Scores the prepared rows with one model.
 async fn score_model(
     args: &ComparisonOptions,
     compared: &ComparedModel,
@@ -293,8 +346,22 @@ async fn score_model(
     };
     let group_column = encoding.query_id_column.clone().or(if_present(&rows.job.columns.group));
     let supports_delong = group_column.is_none() && encoding.weight.is_none();
-    // Append the bootstrap key (a per-row or per-group sampling key) as the last encoded column.
+    // Top-k metrics do not follow from the scores of these rows.
+    let target = encoding.target.as_ref().filter(|_| compared.artifact.model.task() != PredictionTask::Recommendation);
+    let has_labels = target.is_some();
+    let sketch = target.filter(|_| args.models.len() > 1).map(|target| {
+        let mut sketch = compared.training_rows.clone();
+        // `--target` may name the labels differently than training did.
+        let columns = sketch.iter_mut().flat_map(|sketch| &mut sketch.identity.columns);
+        let is_target = |name: &String| pipeline.target.as_ref().is_some_and(|trained| trained.column == *name);
+        columns.filter(|(name, _)| is_target(name)).for_each(|(name, _)| name.clone_from(&target.column));
+        seen_rows::check_sketch(&compared.reference, sketch, &schema)
+    });
+    // Append the bootstrap key (a per-row or per-group sampling key) to the encoded columns, and then the sketch's answer.
     encoding.add_auxiliary(AuxiliaryColumn::SamplingKey(group_column));
+    if let Some(Ok(sketch)) = &sketch {
+        encoding.add_auxiliary(AuxiliaryColumn::InSketch(Arc::clone(sketch)));
+    }
     let id_names: Vec<String> = rows.job.columns.key.iter().chain(&args.keep).filter(|name| has_column(name)).cloned().collect();
     let mut inputs = encoding.inputs();
     inputs.extend(id_names.iter().cloned());
@@ -310,6 +377,7 @@ async fn score_model(
         id_columns: vec![Vec::new(); id_names.len()],
         threshold: model.decision_threshold(),
         supports_delong,
+        sketch,
         ..ModelScores::default()
     };
     let mut shards = Vec::new();
@@ -324,6 +392,10 @@ async fn score_model(
             values.extend((0..array.len()).map(|row| formatter.value(row).to_string()));
         }
         let mut encoded: EncodedShard = compiled.encode(&shard).map_err(ExecutionError::from)?;
+        if let Some(answers) = encoded.columns.pop_if(|_| matches!(result.sketch, Some(Ok(_)))) {
+            let answer = |row: usize| answers.number(row).filter(|answer| !answer.is_nan()).map(|answer| answer == 1.0);
+            result.is_training_row.extend((0..encoded.rows).map(answer));
+        }
         let bootstrap_column = encoded.columns.pop();
         result.bootstrap_keys.extend((0..encoded.rows).filter_map(|row| bootstrap_column.as_ref()?.number(row)));
         let scores = scorer.try_predict(&encoded, 0..encoded.rows).map_err(ExecutionError::from)?;
@@ -333,13 +405,49 @@ async fn score_model(
         shards.push(EncodedShard { columns: (0..outputs).map(output_column).chain(bootstrap_column).collect(), ..encoded });
         result.scores.extend(scores);
     }
-    let has_labels = encoding.target.is_some();
-    // Top-k metrics do not follow from the scores of these rows.
-    let has_labels = has_labels && model.task() != PredictionTask::Recommendation;
-    // Bootstrap replicates are needed only to compare two or more models.
-    let replicates = if args.models.len() > 1 { args.replicates } else { 0 };
-    result.metrics = if has_labels { Some(compute_metrics(model, outputs, replicates, &shards)?) } else { None };
+    result.row_numbers = (0..result.bootstrap_keys.len()).collect();
+    result.labeled_shards = has_labels.then_some(shards);
     Ok(result)
+}
+
+/// Removes from every model's scores the rows that any model was trained on, and returns the warnings about it.
+fn exclude_training_rows(args: &ComparisonOptions, models: &[ComparedModel], model_scores: &mut [ModelScores]) -> Vec<String> {
+    let key_count = id_column_names(args, models).len() - args.keep.len();
+    let mut review = OverlapReview::new("rows".to_owned());
+    let mut masks: Vec<Vec<bool>> = model_scores.iter().map(|scored| vec![true; scored.row_numbers.len()]).collect();
+    let mut has_exclusions = false;
+    for (model, scored) in models.iter().zip(&*model_scores) {
+        let sketch = match &scored.sketch {
+            None => continue,
+            Some(Ok(sketch)) => sketch,
+            Some(Err(warning)) => {
+                review.warnings.push(warning.clone());
+                continue;
+            }
+        };
+        let answers = &scored.is_training_row;
+        let checked = answers.iter().flatten().count() as u64;
+        let matches = answers.iter().filter(|answer| **answer == Some(true)).count() as u64;
+        if !review.needs_exclusion(&model.reference, sketch, RowOverlap { rows: answers.len() as u64, checked, matches }) {
+            continue;
+        }
+
+        has_exclusions = true;
+        for ((other_model, other), is_kept) in models.iter().zip(&*model_scores).zip(&mut masks) {
+            // `comparison_json` reports rows that cannot be matched.
+            let row_matches = match_rows(other, scored, other_model.table_index == model.table_index, key_count);
+            for (is_kept, row) in is_kept.iter_mut().zip(row_matches.unwrap_or_default()) {
+                *is_kept &= row.is_none_or(|row| answers[row] == Some(false));
+            }
+        }
+    }
+
+    let count_kept = |mask: &Vec<bool>| mask.iter().filter(|is_kept| **is_kept).count() as u64;
+    let remaining = masks.iter().map(count_kept).min().unwrap_or_default();
+    if has_exclusions && review.accept_exclusions(remaining, masks[0].len() as u64) {
+        model_scores.iter_mut().zip(&masks).for_each(|(scored, is_kept)| scored.retain_rows(is_kept));
+    }
+    review.warnings
 }
 
 /// Computes the task's default metrics and their bootstrap replicates.
@@ -535,7 +643,7 @@ fn difference_json(
         let id_values = id_names.iter().zip(&first.id_columns).map(|(name, values)| (name.clone(), json!(values[*row])));
         let columns: Map<String, Value> = id_values.collect();
         json!({
-            "row": row, "columns": columns, "target": first.target.get(*row),
+            "row": first.row_numbers[*row], "columns": columns, "target": first.target.get(*row),
             "predictions": [row_scores(first, *row), row_scores(other, *other_row)], "difference": distance,
         })
     });

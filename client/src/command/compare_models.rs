@@ -4,7 +4,7 @@ use sheaf_errors::ExitReason;
 use sheaf_job::Job;
 use sheaf_registry::models::ModelRecord;
 
-use crate::cli::CompareArgs;
+use crate::cli::{CompareArgs, OutputFormat};
 use crate::command::compare::{ComparisonOptions, ComparisonRequest, preparation_job};
 use crate::command::inspection::InspectionRequest;
 use crate::command::inspection_context::InspectionContext;
@@ -60,5 +60,10 @@ pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
                 .await
         }
     };
-    report.map_err(|error| error.report(None))?.print(args.output)
+    let report = report.map_err(|error| error.report(None))?;
+    // A script that reads only the tests must not miss that they are biased.
+    if args.output == OutputFormat::Json {
+        report.print_messages();
+    }
+    report.print(args.output)
 }

@@ -111,8 +111,10 @@ async fn detailed_manifest(target: &CommandTarget, record: &ModelRecord) -> Resu
     if let Some(document) = &record.training_profile {
         let documents = target.fetch_documents(record, [document]).await?.documents();
         let mut profile = TrainingProfile::load(&documents, document).await?;
-        // Omit the distributions from the manifest.
-        profile.columns.iter_mut().chain(&mut profile.predictions).for_each(|column| column.histogram = None);
+        // Omit the distributions and the sketch from the manifest.
+        let lists = [&mut profile.columns, &mut profile.predictions, &mut profile.held_out_predictions, &mut profile.series];
+        lists.into_iter().flatten().for_each(|column| column.histogram = None);
+        profile.training_rows = None;
         manifest["profile"] = json!(profile);
     }
     if (record.job.uses_python() || record.has_imported_code)

@@ -19,6 +19,7 @@ use crate::evaluation_view::evaluation_encoding;
 /// Runs all phases of the job.
 pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<DriverOutput, ExecutionError> {
     let (job, model) = (&existing.job, &existing.model);
+    driver.existing_model = Some(model.clone());
     let plan = phases::plan_and_verify(driver, job).await?;
     let CheckedRows { plan, dataset, checks, .. } = Box::pin(prepare_and_check(driver, job, plan)).await?;
     let mut report = JobReportBuilder::new(&dataset);

@@ -33,6 +33,8 @@ pub(super) struct CheckedRows {
     pub forecast_job: Option<ResolvedJob>,
     pub plan: DatasetPlan,
     pub dataset: Dataset,
+    /// For a forecast, the series from which the rows were derived.
+    pub series: Option<Box<(DatasetPlan, Dataset)>>,
     pub checks: Vec<CheckOutcome>,
 }
 
@@ -55,7 +57,10 @@ pub(super) async fn prepare_and_check(
     if let Some(forecast) = forecast_job.as_mut().and_then(|job| job.forecast.as_mut()) {
         let settings = &mut forecast.examples;
         settings.method.iter_mut().for_each(|method| method.season_reliability = survey.pool_season_reliability());
-        settings.events.iter_mut().for_each(|events| events.shared_peaks = survey.list_shared_peaks());
+        let shared_peaks = survey.list_shared_peaks(settings);
+        if let Some(events) = &mut settings.events {
+            events.shared_peaks = shared_peaks;
+        }
     }
     let (plan, dataset) = prepare_as(driver, DatasetRole::Examples, forecast_job.as_deref().unwrap_or(job)).await?;
     if plan.dataset.source != planned.dataset.source {
@@ -64,13 +69,15 @@ pub(super) async fn prepare_and_check(
     if dataset.rows() == 0 {
         return Err(too_short_error());
     }
-    Ok(CheckedRows { forecast_job: forecast_job.map(ResolvedJob), plan, dataset, checks: series.checks })
+    let checks = series.checks;
+    let series = Some(Box::new((series.plan, series.dataset)));
+    Ok(CheckedRows { forecast_job: forecast_job.map(ResolvedJob), plan, dataset, series, checks })
 }
 
 async fn check_rows(driver: &mut JobDriver, job: &Job, plan: DatasetPlan) -> Result<CheckedRows, ExecutionError> {
     let dataset = phases::prepare(driver, job, &plan).await?;
     let checks = checks::run(driver, job, &plan, &dataset).await?;
-    Ok(CheckedRows { forecast_job: None, plan, dataset, checks })
+    Ok(CheckedRows { forecast_job: None, plan, dataset, series: None, checks })
 }
 
 async fn prepare_as(driver: &mut JobDriver, role: DatasetRole, job: &Job) -> Result<(DatasetPlan, Dataset), ExecutionError> {

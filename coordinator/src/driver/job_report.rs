@@ -62,7 +62,7 @@ impl JobReportBuilder {
     }
 
     /// Returns the number of rows per data split. Counts from evaluation take precedence over those from profiling.
-    fn split_row_counts(&self) -> BTreeMap<String, u64> {
+    pub(super) fn split_row_counts(&self) -> BTreeMap<String, u64> {
         if self.is_write_only {
             return BTreeMap::from([(DataSplit::Train.name().to_owned(), self.rows)]);
         }

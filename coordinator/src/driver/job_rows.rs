@@ -15,6 +15,8 @@ use crate::driver::job_report::JobReportBuilder;
 pub(super) struct JobRows {
     pub plan: DatasetPlan,
     pub dataset: Dataset,
+    /// For a forecast, the series from which the rows were derived.
+    pub series: Option<Box<(DatasetPlan, Dataset)>>,
 }
 
 impl JobRows {

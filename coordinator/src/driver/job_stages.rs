@@ -2,7 +2,7 @@
 //!
 //! Each has its own type, so that a phase cannot be given the wrong one.
 
-use sheaf_job::Job;
+use sheaf_job::{Job, SplitSpec};
 
 /// A job with the settings that depend on its rows, such as time boundaries and the frequency of a forecast.
 pub(super) struct ResolvedJob(pub Box<Job>);
@@ -17,7 +17,11 @@ pub(super) struct SearchJob(pub Box<Job>);
 pub(super) struct SelectedJob(pub Box<Job>);
 
 /// The job in a model's record: the selected one, with the split as it was submitted.
-pub(super) struct RecordedJob(pub Box<Job>);
+pub(super) struct RecordedJob {
+    pub job: Box<Job>,
+    /// The split that the final model was trained with.
+    pub resolved_split: Option<SplitSpec>,
+}
 
 impl ExpandedJob {
     /// Returns whether the job has features or a model to fit. Columns that are only written need not be valid features.
@@ -32,6 +36,7 @@ impl ExpandedJob {
 
 impl SelectedJob {
     pub fn for_record(&self, submitted: &Job) -> RecordedJob {
-        RecordedJob(Box::new(Job { split: submitted.split.clone(), ..Job::clone(&self.0) }))
+        let job = Box::new(Job { split: submitted.split.clone(), ..Job::clone(&self.0) });
+        RecordedJob { job, resolved_split: self.0.split.clone() }
     }
 }

@@ -155,6 +155,8 @@ struct JobDriver {
     extracts: Vec<DatabaseExtract>,
     /// The model that training continues from.
     warm_start_model: Option<ModelId>,
+    /// The model of a job that trains none.
+    existing_model: Option<ModelId>,
     /// The trigger that submitted the job, and the reason why it fired.
     cause: Option<String>,
     /// The rows that the driver is currently working on.
@@ -246,6 +248,7 @@ impl JobDriver {
             data_fingerprint: spec.data_fingerprint,
             scoring_fingerprint: spec.scoring_fingerprint,
             warm_start_model: spec.warm_start_model,
+            existing_model: None,
             cause: spec.cause,
             extracts: Vec::new(),
             dataset_role: DatasetRole::Job,

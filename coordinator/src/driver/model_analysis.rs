@@ -1,6 +1,8 @@
 //! Model analysis: custom metrics, sliced metrics, fairness, bootstrap confidence intervals, and comparison with
 //! baseline models.
 
+mod unseen_rows;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +18,8 @@ use sheaf_learn_core::shard::DataSplit;
 use sheaf_registry::job_result::{BaselineComparison, ConfidenceIntervals, JobResult, SliceMetrics};
 use sheaf_registry::models::ModelId;
 
+pub use self::unseen_rows::count_overlap;
+use self::unseen_rows::{RowExclusions, find_exclusions};
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData};
 use super::stage_runner::StageRunner;
@@ -36,7 +40,7 @@ pub struct SplitAnalysis {
     pub slices: BTreeMap<String, SlicedMetrics>,
 }
 
-/// The results of a baseline model on the same rows.
+/// The results of a baseline model, on the rows that neither it nor the job's model was trained on.
 #[derive(Serialize, Deserialize)]
 pub struct BaselineAnalysis {
     pub model: ModelId,
@@ -44,6 +48,12 @@ pub struct BaselineAnalysis {
     pub splits: BTreeMap<String, SplitAnalysis>,
     /// The job's metrics minus the baseline's. Present only if the job requests confidence intervals.
     pub differences: BTreeMap<String, MetricDifference>,
+    /// The results of the job's model on the same rows, for the splits of which some rows were left out.
+    #[serde(default)]
+    pub own_splits: BTreeMap<String, SplitAnalysis>,
+    /// For each split, what was left out, or why the comparison may be unfair.
+    #[serde(default)]
+    pub warnings: BTreeMap<String, Vec<String>>,
 }
 
 /// The results of the analysis.
@@ -85,7 +95,9 @@ pub async fn run(
     let analysis = match driver.enter_phase::<ModelAnalysis>("assess", "").await? {
         Some(analysis) => analysis,
         None => {
-            let mut analyzer = ModelAnalyzer { runner: StageRunner::single(driver, data.dataset), job, data, last_split };
+            let stored_model = driver.existing_model.clone().or_else(|| driver.warm_start_model.clone());
+            let mut analyzer =
+                ModelAnalyzer { runner: StageRunner::single(driver, data.dataset), job, data, last_split, stored_model };
             let analysis = analyzer.analyze(evaluated_model, metrics).await?;
             driver.record_runner_timings(analyzer.runner.timings);
             // Warn about each baseline that a threshold refers to but that was not found.
@@ -102,6 +114,11 @@ pub async fn run(
                     baseline::qualified_reference(job, name)
                 ));
             }
+            analysis
+                .baselines
+                .values()
+                .flat_map(|baseline| baseline.warnings.values().flatten())
+                .for_each(|warning| driver.warn(warning));
             if job.forecast.as_ref().is_some_and(|forecast| forecast.examples.method.is_some()) {
                 warn_about_legacy_forecasts(driver, &analysis).await?;
             }
@@ -120,11 +137,11 @@ pub async fn run(
     Ok(analysis)
 }
 
-/// A baseline is scored on the job's examples, whose features differ from those of a forecast from before version 0.5.
+/// A baseline is scored on the job's examples, whose features differ from those of a forecast from before version 0.6.
 async fn warn_about_legacy_forecasts(driver: &mut JobDriver, analysis: &ModelAnalysis) -> Result<(), ExecutionError> {
     for BaselineAnalysis { model, .. } in analysis.baselines.values() {
         let artifact = ModelArtifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
-        if !artifact.pipeline.inputs.iter().any(|(name, _)| name == "forecast_trend_strength") {
+        if !artifact.pipeline.inputs.iter().any(|(name, _)| name == "forecast_lower_limit") {
             driver.warn(format!(
                 "the comparison with {} is only approximate, because it was trained on the forecast features of an earlier \
                  release; for its exact metrics, evaluate it in a job with `model`",
@@ -142,6 +159,8 @@ struct ModelAnalyzer<'a> {
     data: &'a EvaluationData<'a>,
     /// The split on which confidence intervals and baseline differences are computed; see [`last_evaluated_split`].
     last_split: DataSplit,
+    /// The stored model that the job evaluates or continues, which may have been trained on any of the job's rows.
+    stored_model: Option<ModelId>,
 }
 
 impl ModelAnalyzer<'_> {
@@ -188,27 +207,71 @@ impl ModelAnalyzer<'_> {
                 target: evaluated_model.encoding.target.clone(),
                 ..EncodingSpec::features(self.job, &artifact.pipeline)
             };
-            let baseline_result = self
-                .evaluate_splits(EvaluatedModel { encoding, pipeline: &artifact.pipeline, model: &artifact.model }, &splits)
-                .await;
-            let (splits, baseline_bootstrap) = baseline_result.map_err(|error| error.context(model.pinned_reference()))?;
-            let paired_difference = |name: &String| {
-                let (difference, level) =
-                    (model_metrics.value(name)? - splits[last_split_name].overall.value(name)?, evaluate.confidence?.level);
-                Some((
-                    name.clone(),
-                    MetricDifference::paired(
-                        difference,
-                        &baseline_bootstrap.replicate_values(name),
-                        &bootstrap.replicate_values(name),
-                        level,
-                    )?,
-                ))
+            let baseline_model = EvaluatedModel { encoding, pipeline: &artifact.pipeline, model: &artifact.model };
+            let mut comparison = BaselineAnalysis {
+                model,
+                splits: BTreeMap::new(),
+                differences: BTreeMap::new(),
+                own_splits: BTreeMap::new(),
+                warnings: BTreeMap::new(),
             };
-            let differences = model_metrics.metrics.keys().filter_map(paired_difference).collect();
-            analysis.baselines.insert(name.clone(), BaselineAnalysis { model, splits, differences });
+            for split in &splits {
+                let own = (evaluated_model, model_metrics, &bootstrap);
+                Box::pin(self.compare_on_split(name, *split, own, baseline_model, &mut comparison)).await?;
+            }
+            analysis.baselines.insert(name.clone(), comparison);
         }
         Ok(analysis)
+    }
+
+    /// Adds one split to the comparison with the baseline `name`. The job's model comes with its metrics and bootstrap
+    /// replicates on all rows of the last split.
+    async fn compare_on_split(
+        &mut self,
+        name: &String,
+        split: DataSplit,
+        (own_model, all_metrics, all_bootstrap): (EvaluatedModel<'_>, &CaseMetrics, &AssessmentResult),
+        baseline_model: EvaluatedModel<'_>,
+        comparison: &mut BaselineAnalysis,
+    ) -> Result<(), ExecutionError> {
+        let evaluate = &self.job.evaluate;
+        let confidence = evaluate.confidence.filter(|_| split == self.last_split);
+        let mut thresholds = evaluate.metric_thresholds.iter().filter(|threshold| threshold.split == split.name());
+        let is_compared =
+            confidence.is_some() || thresholds.any(|limit| limit.baselines().any(|baseline| baseline.model == *name));
+        let mut exclusions = RowExclusions::default();
+        if is_compared {
+            let mut models = vec![&comparison.model];
+            models.extend(self.stored_model.as_ref().filter(|model| model.sha256 != comparison.model.sha256));
+            exclusions = find_exclusions(&mut self.runner, self.job, self.data.plan, split, &models).await?;
+        }
+        let RowExclusions { sketches, warnings } = exclusions;
+        comparison.warnings.insert(split.name().to_owned(), warnings);
+
+        let restrict = |model: EvaluatedModel<'_>| EncodingSpec { excluded_rows: sketches.clone(), ..model.encoding.clone() };
+        let result =
+            self.evaluate_splits(EvaluatedModel { encoding: &restrict(baseline_model), ..baseline_model }, &[split]).await;
+        let (baseline_splits, baseline_bootstrap) = result.map_err(|error| error.context(comparison.model.pinned_reference()))?;
+        comparison.splits.extend(baseline_splits);
+        let mut unseen_bootstrap = None;
+        if !sketches.is_empty() {
+            let (own_splits, bootstrap) =
+                self.evaluate_splits(EvaluatedModel { encoding: &restrict(own_model), ..own_model }, &[split]).await?;
+            comparison.own_splits.extend(own_splits);
+            unseen_bootstrap = Some(bootstrap);
+        }
+
+        let Some(confidence) = confidence else { return Ok(()) };
+        let own_metrics = comparison.own_splits.get(split.name()).map_or(all_metrics, |unseen| &unseen.overall);
+        let own_bootstrap = unseen_bootstrap.as_ref().unwrap_or(all_bootstrap);
+        let paired_difference = |metric: &String| {
+            let difference = own_metrics.value(metric)? - comparison.splits[split.name()].overall.value(metric)?;
+            let [baseline_values, own_values] =
+                [&baseline_bootstrap, own_bootstrap].map(|result| result.replicate_values(metric));
+            Some((metric.clone(), MetricDifference::paired(difference, &baseline_values, &own_values, confidence.level)?))
+        };
+        comparison.differences = own_metrics.metrics.keys().filter_map(paired_difference).collect();
+        Ok(())
     }
 
     /// Returns whether a split needs more than custom metrics: it is the last split, or a threshold on it uses slices
@@ -262,7 +325,10 @@ impl ModelAnalysis {
     pub fn add_splits(&mut self, earlier: Self) {
         self.splits.extend(earlier.splits);
         for (name, baseline) in earlier.baselines {
-            self.baselines.entry(name).and_modify(|later| later.splits.extend(baseline.splits));
+            self.baselines.entry(name).and_modify(|later| {
+                later.splits.extend(baseline.splits);
+                later.own_splits.extend(baseline.own_splits);
+            });
         }
     }
 
@@ -296,7 +362,7 @@ impl ModelAnalysis {
             }
         }
         result.intervals.clone_from(&self.intervals);
-        for (name, BaselineAnalysis { model, splits: baseline_splits, differences }) in &self.baselines {
+        for (name, BaselineAnalysis { model, splits: baseline_splits, differences, .. }) in &self.baselines {
             let comparison = BaselineComparison {
                 model: model.pinned_reference(),
                 sha256: model.sha256.clone(),

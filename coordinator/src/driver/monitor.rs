@@ -4,17 +4,23 @@
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::plan::plan;
+use sheaf_dataflow::training_profile::seen_rows;
 use sheaf_dataset::Dataset;
 use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
+use sheaf_job::{Job, MonitorThreshold};
+use sheaf_learn_core::shard::DataSplit;
 use sheaf_registry::job_result::{JobResult, LimitResult, MetricValues, ResultState};
+use sheaf_registry::models::ModelId;
 use sheaf_registry::observation::{LABELED_SUBJECT, MonitoringObservation, ThresholdCheck};
 use sheaf_score::drift_monitor::{self, DriftMonitor};
 use sheaf_score::existing_model_job::ExistingModelJob;
 use sheaf_statistics::drift::DriftCounts;
 
-use super::{DatasetRole, DriverOutput, JobDriver, evaluation_requests, phases, thresholds, write_output};
+use super::stage_runner::StageRunner;
+use super::{
+    DatasetRole, DriverOutput, JobDriver, evaluation_requests, model_analysis, phases, profile, thresholds, write_output,
+};
 use crate::driver::evaluation::evaluate;
 use crate::driver::job_report::JobReportBuilder;
 use crate::evaluation_view::evaluation_encoding;
@@ -31,11 +37,17 @@ pub async fn run(
     let (drift_monitor, output_rows) = open_monitor(&driver.context.registry, existing, artifact, planned).await?;
     let mut observation = observe(driver, &drift_monitor, (dataset, output_rows), None, "monitor").await?;
     let job = labeled_job(existing, artifact, planned)?;
-    let skip_reason = match &job {
+    let labeled_rows = match &job {
         Some(job) => evaluate_labeled_rows(driver, job, artifact, drift_monitor.spec.effective_min_rows(), &mut report).await?,
-        None => Some("the rows have no labels; pass a table of labels with `--labels`".to_owned()),
+        None => Err("the rows have no labels; pass a table of labels with `--labels`".to_owned()),
     };
-    observation.notes.extend(skip_reason.map(|reason| format!("quality is not measured: {reason}")));
+    match (labeled_rows, job.as_ref().zip(drift_monitor.backtest_threshold.as_ref())) {
+        (Err(reason), _) => observation.notes.push(format!("quality is not measured: {reason}")),
+        (Ok(rows), Some((job, threshold))) => {
+            Box::pin(check_backtest(driver, (job, &existing.model), &rows, threshold, &report, &mut observation)).await?;
+        }
+        (Ok(_), None) => {}
+    }
     let threshold_results = std::mem::take(&mut report.threshold_results);
     let mut result = report.build_result(driver, job.as_ref().unwrap_or(&existing.job), ResultState::Succeeded);
     add_labeled_metrics(&mut observation, &result, &threshold_results);
@@ -63,26 +75,65 @@ pub async fn observe(
     Ok(observation)
 }
 
-/// Evaluates the model on the labeled rows. Returns the reason if evaluation is skipped.
+/// Evaluates the model on the labeled rows. Returns these rows, or the reason why evaluation is skipped.
 async fn evaluate_labeled_rows(
     driver: &mut JobDriver,
     job: &Job,
     artifact: &ModelArtifact,
     min_rows: u64,
     report: &mut JobReportBuilder,
-) -> Result<Option<String>, ExecutionError> {
+) -> Result<Result<(DatasetPlan, Dataset), String>, ExecutionError> {
     let planned = plan(job, &driver.context.execution, driver.now_ns).await?;
     driver.dataset_role = DatasetRole::Labels;
     let dataset = phases::prepare_allowing_empty(driver, job, &planned).await?;
     driver.dataset_role = DatasetRole::Job;
     if dataset.rows() < min_rows {
-        return Ok(Some(format!("only {} rows have labels, but `min_rows` is {min_rows}", dataset.rows())));
+        return Ok(Err(format!("only {} rows have labels, but `min_rows` is {min_rows}", dataset.rows())));
     }
     let data = evaluation_requests::EvaluationData::new(job, artifact.model.task(), &planned, &dataset)?;
     evaluate(driver, job, &data, &evaluation_encoding(job, artifact, /* with_labels */ true), artifact, report).await?;
     super::forecast_backtest::list_warnings(job, &artifact.model, report).into_iter().for_each(|warning| driver.warn(warning));
     thresholds::check_thresholds(job, report);
-    Ok(None)
+    Ok(Ok((planned, dataset)))
+}
+
+/// Checks the default threshold on the error of a forecast. Periods that the model was trained on raise no alarm, because
+/// training it again would not help.
+async fn check_backtest(
+    driver: &mut JobDriver,
+    (job, model): (&Job, &ModelId),
+    (planned, dataset): &(DatasetPlan, Dataset),
+    threshold: &MonitorThreshold,
+    report: &JobReportBuilder,
+    observation: &mut MonitoringObservation,
+) -> Result<(), ExecutionError> {
+    let find_error = || *report.metrics.as_ref()?.splits.get(DataSplit::Test.name())?.get(&threshold.metric)?;
+    let Some(error) = find_error() else {
+        observation.notes.push(format!("{} was not checked: it is undefined on the labeled rows", threshold.metric));
+        return Ok(());
+    };
+    let mut check = drift_monitor::evaluate_threshold(threshold.metric.clone(), threshold, Some(error));
+    if !check.passed {
+        check.passed = match driver.enter_phase("find training rows", "").await? {
+            Some(is_seen) => is_seen,
+            None => {
+                let sketch = profile::load_training_rows(&driver.context.registry, model).await?;
+                let mut is_seen = false;
+                if let Ok(sketch) = seen_rows::check_sketch(&model.reference, sketch, &planned.schema) {
+                    let mut runner = StageRunner::single(driver, dataset);
+                    let overlap = model_analysis::count_overlap(&mut runner, job, DataSplit::Test, &sketch, &[]).await?;
+                    driver.record_runner_timings(runner.timings);
+                    is_seen = overlap.checked > 0 && overlap.matches == overlap.checked;
+                }
+                driver.finish_phase(&is_seen).await?;
+                is_seen
+            }
+        };
+        let note = format!("{check}; this raises no alarm, because the model was trained on these periods");
+        observation.notes.extend(check.passed.then_some(note));
+    }
+    observation.limits.push(check);
+    Ok(())
 }
 
 /// Adds the metrics, slices, fairness metrics and threshold outcomes of a result to an observation.

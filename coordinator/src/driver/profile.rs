@@ -1,26 +1,32 @@
 //! Training data profile: statistics of the training columns and of the model's predictions.
 //!
-//! The profile is computed in passes that the job makes anyway, and is stored with the model as the reference for drift
-//! detection.
+//! The profile is stored with the model. It is the reference for drift detection, and tells a comparison of models which
+//! rows this one was trained on.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_dataflow::training_profile;
+use sheaf_dataflow::training_profile::{self, seen_rows};
 use sheaf_dataset::Dataset;
 use sheaf_dataset::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
+use sheaf_job::{Job, SplitSpec};
+use sheaf_learn::model::packed::PackedModel;
 use sheaf_learn_core::program::ProgramSpec;
+use sheaf_learn_core::shard::DataSplit;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
+use sheaf_registry::models::{ModelId, ModelRegistry, RegistryError};
 use sheaf_registry::profile::TrainingProfile;
 use sheaf_statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler};
+use sheaf_statistics::row_sketch::{RowSketch, RowSketchPass};
 
 use super::{JobDriver, phases};
+use crate::validate::stops_early;
 
 /// Profiles the prepared columns.
 pub async fn profile_columns(
@@ -33,9 +39,7 @@ pub async fn profile_columns(
         return Ok(profile);
     }
     let request = training_profile::request(job, &dataset_plan.schema, dataset.rows());
-    let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
-    let mut profile: ProfileOutput =
-        serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the profile: {e}")))?;
+    let mut profile: ProfileOutput = compute(driver, dataset, request).await?;
     let data_types: HashMap<&String, &String> =
         dataset_plan.dataset.columns.iter().map(|column| (&column.name, &column.kind)).collect();
     profile.columns.retain(|column| data_types.contains_key(&column.name) || !column.name.is_empty());
@@ -77,33 +81,120 @@ pub fn prediction_sample(job: &Job, dataset: &Dataset) -> ProfileSampler {
     training_profile::sample_spec(job, dataset.rows())
 }
 
-/// Stores the training profile of a model and returns its document hash. Computes the predictions if evaluation has not
-/// already done so.
-pub async fn store_training_profile(
-    driver: &mut JobDriver,
-    job: &Job,
-    artifact: &ModelArtifact,
-    dataset: &Dataset,
-    columns: Vec<ColumnProfile>,
-    predictions: Option<Vec<ColumnProfile>>,
-) -> Result<String, ExecutionError> {
-    let predictions = match predictions {
-        Some(predictions) => predictions,
-        None => profile_predictions(driver, job, artifact, dataset).await?,
-    };
-    driver.context.documents.put(&TrainingProfile::new(columns, predictions)).await
+/// The number of held-out rows from which their predictions are the reference for drift.
+const MIN_HELD_OUT_ROWS: u64 = 100;
+
+/// A trained model with its rows.
+pub struct ProfiledModel<'a> {
+    /// The job, with the split that the final model was trained with.
+    pub job: &'a Job,
+    pub artifact: &'a ModelArtifact,
+    pub plan: &'a DatasetPlan,
+    pub dataset: &'a Dataset,
+    /// The series of a forecast.
+    pub series: Option<&'a (DatasetPlan, Dataset)>,
 }
 
-async fn profile_predictions(
+impl ProfiledModel<'_> {
+    /// Completes the profiles of the columns and the predictions that earlier phases have computed.
+    pub async fn compute_profile(
+        &self,
+        driver: &mut JobDriver,
+        split_rows: BTreeMap<String, u64>,
+        (columns, predictions): (Vec<ColumnProfile>, Option<Vec<ColumnProfile>>),
+    ) -> Result<TrainingProfile, ExecutionError> {
+        let split_rows = DataSplit::ALL.map(|split| split_rows.get(split.name()).copied().unwrap_or_default());
+        let predictions = match predictions {
+            Some(predictions) => predictions,
+            None => self.profile_predictions(driver, DataSplit::Train, self.dataset.rows()).await?,
+        };
+        let mut profile = TrainingProfile::new(columns, predictions);
+
+        if let Some(((plan, dataset), series_job)) = self.series.zip(self.job.series_job()) {
+            let request = training_profile::request(&Job { split: None, ..series_job }, &plan.schema, dataset.rows());
+            profile.series = compute::<ProfileOutput>(driver, dataset, request).await?.columns;
+        } else if let Some(split) = self.find_held_out_split(split_rows).filter(|_| !profile.predictions.is_empty()) {
+            profile.held_out_predictions = self.profile_predictions(driver, split, split_rows[split as usize]).await?;
+        }
+        if self.artifact.model.task().has_metrics() {
+            profile.training_rows = self.sketch_training_rows(driver, split_rows).await?;
+        }
+        Ok(profile)
+    }
+
+    fn find_held_out_split(&self, split_rows: [u64; 3]) -> Option<DataSplit> {
+        // The counts may date from before a search moved the validation rows to the training split.
+        let has_validation = self.job.split.as_ref().is_some_and(SplitSpec::has_validation) && !self.job.refits();
+        let mut splits = std::iter::once(DataSplit::Test).chain(has_validation.then_some(DataSplit::Validation));
+        splits.find(|split| split_rows[*split as usize] >= MIN_HELD_OUT_ROWS)
+    }
+
+    /// Profiles the predictions for a sample of a data split that has at most `rows` rows.
+    async fn profile_predictions(
+        &self,
+        driver: &mut JobDriver,
+        split: DataSplit,
+        rows: u64,
+    ) -> Result<Vec<ColumnProfile>, ExecutionError> {
+        let ModelArtifact { pipeline, model, .. } = self.artifact;
+        // The `draw` parameter selects the sample of rows to score.
+        let params = json!({"model": PackedModel(model), "split": split, "draw": training_profile::sample_spec(self.job, rows)});
+        let program = ProgramSpec { name: "predictions".into(), params, schema: pipeline.schema.clone() };
+        let request = FitRequest { label: "predictions".into(), encoding: EncodingSpec::features(self.job, pipeline), program };
+        compute(driver, self.dataset, request).await
+    }
+
+    /// Sketches the rows on which any part of the model was fitted or selected. Returns `None` if some are unknown.
+    async fn sketch_training_rows(
+        &self,
+        driver: &mut JobDriver,
+        split_rows: [u64; 3],
+    ) -> Result<Option<RowSketch>, ExecutionError> {
+        let job = self.job;
+        let schema = &self.plan.schema;
+        let includes_validation = job.tune.is_some()
+            || job.refits_forecast()
+            || job.evaluate.needs_holdout()
+            || job.train.as_ref().is_some_and(stops_early);
+        let [train_rows, validation_rows, _] = split_rows;
+        let rows = train_rows + if includes_validation { validation_rows } else { 0 };
+        let request = |identity| seen_rows::sketch_request(job, schema, &RowSketchPass { identity, rows, includes_validation });
+
+        if let Some(earlier) = driver.warm_start_model.clone() {
+            let earlier_rows = load_training_rows(&driver.context.registry, &earlier).await?;
+            // Without them, each comparison with this model warns that it cannot be checked.
+            let Ok(earlier_rows) = seen_rows::check_sketch(&earlier.reference, earlier_rows, schema) else { return Ok(None) };
+            let mut sketch: RowSketch = compute(driver, self.dataset, request(earlier_rows.identity.clone())).await?;
+            sketch.extend(&earlier_rows);
+            return Ok(Some(sketch));
+        }
+
+        // The key is a last resort, because it may be absent or renumbered in another export of the same rows.
+        let identify = |with_key| seen_rows::identify_rows(job, &self.artifact.pipeline, schema, rows, with_key);
+        let sketch = compute(driver, self.dataset, request(identify(false))).await?;
+        if seen_rows::needs_key(job, &sketch) {
+            return compute(driver, self.dataset, request(identify(true))).await;
+        }
+        Ok(Some(sketch))
+    }
+}
+
+/// Loads the sketch of a stored model's training rows. A model that is no longer in the registry has none.
+pub async fn load_training_rows(registry: &ModelRegistry, model: &ModelId) -> Result<Option<RowSketch>, ExecutionError> {
+    match registry.resolve(&model.pinned_reference()).await {
+        Ok(record) => TrainingProfile::load_training_rows(&registry.documents(), &record).await,
+        Err(RegistryError::NotFound(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Runs one stage, and decodes its result.
+pub async fn compute<T: DeserializeOwned>(
     driver: &mut JobDriver,
-    job: &Job,
-    artifact: &ModelArtifact,
     dataset: &Dataset,
-) -> Result<Vec<ColumnProfile>, ExecutionError> {
-    // The `draw` parameter selects the sample of rows to score.
-    let params = json!({"model": artifact.model, "draw": prediction_sample(job, dataset)});
-    let program = ProgramSpec { name: "predictions".into(), params, schema: artifact.pipeline.schema.clone() };
-    let request = FitRequest { label: "predictions".into(), encoding: EncodingSpec::features(job, &artifact.pipeline), program };
+    request: FitRequest,
+) -> Result<T, ExecutionError> {
+    let label = request.label.clone();
     let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
-    serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the predictions: {e}")))
+    serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the result of `{label}`: {e}")))
 }

@@ -45,7 +45,11 @@ pub async fn update_aliases(
         Some(champion) if champion.model.version == Some(version) => (false, format!("it already has the alias {alias}")),
         Some(champion) => match find_promotion_blocker(registry, job, (name, version, alias), &champion.model).await? {
             Some(explanation) => (false, format!("{explanation}; use `sheaf models promote` to promote it manually")),
-            None => compare_with_champion(rule, difference, &champion.model.pinned_reference()),
+            None => {
+                let (is_better, mut explanation) = compare_with_champion(rule, difference, &champion.model.pinned_reference());
+                champion.warnings.get("test").into_iter().flatten().for_each(|warning| explanation += &format!("; {warning}"));
+                (is_better, explanation)
+            }
         },
     };
     // Move the alias only if it still points to the version that the model was compared with.
@@ -98,7 +102,13 @@ async fn find_promotion_blocker(
     let describe_examples = |job: &Job| {
         let settings = &job.forecast.as_ref()?.examples;
         let frequency = settings.frequency?;
-        Some((settings.method.is_some(), settings.predicts_ratio, frequency, settings.seasons_at(frequency)))
+        Some((
+            settings.method.is_some(),
+            settings.events.is_some(),
+            settings.predicts_ratio,
+            frequency,
+            settings.seasons_at(frequency),
+        ))
     };
     if describe_examples(&record.job) != describe_examples(job) {
         return Ok(Some(format!(

@@ -14,7 +14,8 @@ use sheaf_registry::models::{ExportedFile, ModelId, ModelRecord};
 
 use super::job_rows::JobRows;
 use super::job_stages::RecordedJob;
-use super::{DriverOutput, JobDriver, profile, promote, user_code};
+use super::profile::ProfiledModel;
+use super::{DriverOutput, JobDriver, promote, user_code};
 use crate::crash;
 use crate::driver::job_report::JobReportBuilder;
 
@@ -22,8 +23,8 @@ use crate::driver::job_report::JobReportBuilder;
 /// violates no threshold, also registers a version and updates its aliases.
 pub(super) async fn publish(
     driver: &mut JobDriver,
-    RecordedJob(job): &RecordedJob,
-    JobRows { plan: dataset_plan, dataset }: &JobRows,
+    RecordedJob { job, resolved_split }: &RecordedJob,
+    JobRows { plan: dataset_plan, dataset, series }: &JobRows,
     artifact: &ModelArtifact,
     mut report: JobReportBuilder,
     violation: Option<String>,
@@ -36,11 +37,15 @@ pub(super) async fn publish(
         return Ok(DriverOutput { result, violation });
     }
     let artifact_hash = driver.context.documents.put(artifact).await?;
-    let (columns, predictions) = report.take_profile();
     // Computing the profile can run a stage, during which the job could be stopped although its model is already published.
     let training_profile = match driver.decided_document() {
         Some(document) => document.clone(),
-        None => profile::store_training_profile(driver, job, artifact, dataset, columns, predictions).await?,
+        None => {
+            let trained_job = Box::new(Job { split: resolved_split.clone(), ..Job::clone(job) });
+            let model = ProfiledModel { job: &trained_job, artifact, plan: dataset_plan, dataset, series: series.as_deref() };
+            let profile = Box::pin(model.compute_profile(driver, report.split_row_counts(), report.take_profile())).await?;
+            driver.context.documents.put(&profile).await?
+        }
     };
     let schema = &artifact.pipeline.schema;
     let (intercept, coefficients) = artifact.model.kind().raw_coefficients(schema).unzip();
@@ -79,7 +84,7 @@ pub(super) async fn publish(
         training_profile: Some(training_profile.clone()),
     };
     let registry = driver.context.registry.clone();
-    registry.store_with_job(&record).await.map_err(ExecutionError::internal)?;
+    registry.store_with_job(&record).await?;
     if let Some(monitor) = &job.monitor {
         // Check that the `monitor` section works with this model, so that a published model can always be served.
         sheaf_score::drift_monitor::DriftMonitor::open(&registry, &record, artifact, Some(monitor)).await?;
@@ -88,7 +93,7 @@ pub(super) async fn publish(
         let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());
         driver.decide_commit(Some(training_profile)).await?;
         let exports = export_model(driver, publish_spec, &name, artifact).await?;
-        let published = registry.publish(&name, ModelRecord { exports, ..record }).await.map_err(ExecutionError::internal)?;
+        let published = registry.publish(&name, ModelRecord { exports, ..record }).await?;
         driver.effects.record_published(format!("the model {name}@{}", published.version.unwrap_or_default()));
         crash::crash_point("after-publish");
         report.model = Some(ModelIdentity {
@@ -140,8 +145,7 @@ async fn export_model(
             ExportFormat::Onnx => tokio::task::spawn_blocking(move || onnx::export(&artifact_copy)),
         };
         let bytes = export_task.await.map_err(|e| ExecutionError::internal(format!("export the model: {e}")))??;
-        let export =
-            driver.context.registry.store_export(name, format.name(), bytes.into()).await.map_err(ExecutionError::internal)?;
+        let export = driver.context.registry.store_export(name, format.name(), bytes.into()).await?;
         exports.insert(format.name().to_owned(), export);
     }
     Ok(exports)

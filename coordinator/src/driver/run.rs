@@ -36,8 +36,9 @@ async fn run_query(driver: &mut JobDriver, submitted: &Job) -> Result<DriverOutp
         report.recipe = Some(describe_recipe(submitted));
         return Ok(DriverOutput { result: report.build_result(driver, submitted, ResultState::Succeeded), violation: None });
     }
-    let CheckedRows { forecast_job, plan, dataset, checks } = Box::pin(prepare_and_check(driver, submitted, plan)).await?;
-    let rows = JobRows { plan, dataset };
+    let CheckedRows { forecast_job, plan, dataset, series, checks } =
+        Box::pin(prepare_and_check(driver, submitted, plan)).await?;
+    let rows = JobRows { plan, dataset, series };
     let mut report = JobReportBuilder::new(&rows.dataset);
     report.checks = checks;
     if let Some(violation) = describe_failed_checks(&report.checks) {

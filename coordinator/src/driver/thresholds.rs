@@ -79,11 +79,12 @@ fn check_threshold(
     let effective_bound = |fixed_bound: Option<f64>, baseline: &Option<BaselineModel>, sign: f64| {
         let baseline_bound = baseline.as_ref().and_then(|baseline| {
             let baseline_analysis = model_analysis.baselines.get(&baseline.model)?;
-            Some((
-                metric_value(threshold, slice, baseline_analysis.splits.get(&threshold.split), model_analysis)?
-                    - sign * baseline.tolerance,
-                baseline_analysis.model.pinned_reference(),
-            ))
+            let mut bound = metric_value(threshold, slice, baseline_analysis.splits.get(&threshold.split), model_analysis)?;
+            // If the models are compared on fewer rows, their difference there is carried over to the value for all rows.
+            if let Some(own_split) = baseline_analysis.own_splits.get(&threshold.split) {
+                bound = actual? + (bound - metric_value(threshold, slice, Some(own_split), model_analysis)?);
+            }
+            Some((bound - sign * baseline.tolerance, baseline_analysis.model.pinned_reference()))
         });
         let (tighter, model) = baseline_bound
             .filter(|(baseline_bound, _)| fixed_bound.is_none_or(|fixed_bound| sign * baseline_bound > sign * fixed_bound))

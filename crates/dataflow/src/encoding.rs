@@ -11,10 +11,12 @@ mod declared_columns;
 pub(crate) mod metric_term;
 mod numeric_column;
 mod predictor;
+mod row_fingerprints;
 mod row_labels;
 mod shard_builder;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use datafusion::prelude::SessionContext;
@@ -25,6 +27,7 @@ use sheaf_learn::model::Model;
 use sheaf_learn::model::forecast::SCALING_COLUMNS;
 use sheaf_learn_core::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 use sheaf_numeric::target_transform::TargetTransform;
+use sheaf_statistics::row_sketch::RowSketch;
 use sheaf_table_spec::JobParam;
 
 pub use self::predictor::list_prediction_fields;
@@ -39,6 +42,7 @@ pub use cache_keys::ShardPart;
 pub use compiled::CompiledEncoding;
 pub(crate) use compiled::{ColumnReader, column_reader, null_role_error};
 pub(crate) use predictor::ModelPredictor;
+pub(crate) use row_fingerprints::is_fingerprinted_as_number;
 pub(crate) use row_labels::find_label_columns;
 pub use shard_builder::ShardBuilder;
 
@@ -72,6 +76,9 @@ pub struct EncodingSpec {
     pub held_out_fold: Option<u32>,
     /// An SQL predicate over prepared columns. Only matching rows are encoded.
     pub filter: Option<String>,
+    /// Sketches of models' training rows. Only rows that each of them covers, and does not contain, are encoded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub excluded_rows: Vec<Arc<RowSketch>>,
     /// Values of the parameters that predicates use.
     pub params: BTreeMap<String, JobParam>,
     /// The row IDs to include in the shard.
@@ -171,6 +178,7 @@ impl EncodingSpec {
             split: SplitRule::None,
             held_out_fold: None,
             filter: None,
+            excluded_rows: Vec::new(),
             params: BTreeMap::new(),
             row_ids: RowIds::Omitted,
             label_columns: Vec::new(),
@@ -251,6 +259,7 @@ impl EncodingSpec {
             inputs.extend(columns.iter().cloned());
         }
         inputs.extend(self.auxiliary_columns().flat_map(AuxiliaryColumn::inputs));
+        inputs.extend(self.excluded_rows.iter().flat_map(|sketch| &sketch.identity.columns).map(|(name, _)| name.clone()));
         for filter in self.predicates() {
             inputs.extend(crate::features::expression::referenced_columns(filter, &self.columns, &self.params));
         }

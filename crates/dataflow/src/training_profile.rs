@@ -5,6 +5,8 @@
 //! distribution is not informative. The user and item keys of a recommender are skipped whatever their type, and
 //! so are the raw texts of a user's network.
 
+pub mod seen_rows;
+
 use std::collections::BTreeSet;
 
 use arrow::datatypes::Schema as ArrowSchema;

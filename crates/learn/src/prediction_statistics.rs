@@ -1,4 +1,4 @@
-//! Prediction profiles: the `predictions` pass scores a sample of the training rows and profiles each output column in
+//! Prediction profiles: the `predictions` pass scores a sample of one data split and profiles each output column in
 //! the same format as `profile`.
 
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,7 @@ pub(crate) struct PredictionProfiler {
     model: Box<dyn ModelScorer>,
     schema: EncodedSchema,
     sampler: ProfileSampler,
+    split: DataSplit,
 }
 
 /// The predictions for the sampled rows.
@@ -52,7 +53,7 @@ impl MergeablePartial for SampledPredictions {
 }
 
 impl PredictionProfiler {
-    /// Creates the profiler. The model must already have been validated against the schema.
+    /// Creates the profiler of the training rows. The model must already have been validated against the schema.
     pub(crate) fn new(model: &Model, schema: EncodedSchema, sampler: ProfileSampler) -> Self {
         Self {
             task: model.task(),
@@ -61,6 +62,7 @@ impl PredictionProfiler {
             model: model.create_scorer(&schema),
             schema,
             sampler,
+            split: DataSplit::Train,
         }
     }
 
@@ -108,7 +110,7 @@ impl SinglePass for PredictionProfiler {
     }
 
     fn compute_partial(&self, shard: &EncodedShard) -> Option<SampledPredictions> {
-        let rows = self.sampler.sample_rows_with_size(shard, self.sample_size());
+        let rows = self.sampler.sample_rows_with_size(shard, self.split, self.sample_size());
         let offsets_match = shard.offset.as_ref().is_none_or(|offsets| offsets.len() == shard.rows);
         // Skip a shard that does not match the model's schema. Model evaluation reports that error.
         if rows.is_empty() || !offsets_match || !DesignMatrix::accepts(&self.schema, shard) {
@@ -153,15 +155,19 @@ impl SinglePass for PredictionProfiler {
 #[serde(deny_unknown_fields)]
 struct Params {
     model: Model,
+    #[serde(default)]
+    split: Option<DataSplit>,
     /// The sampling settings. The JSON key is `draw`.
     #[serde(rename = "draw")]
     sampler: ProfileSampler,
 }
 
-/// Validates the parameters and builds the `predictions` pass. The parameters are `model` (as JSON) and `draw` (the
-/// `seed` and the number of `rows` in the dataset).
+/// Validates the parameters and builds the `predictions` pass. The parameters are `model` (as JSON), `draw` (the
+/// `seed`, and the number of `rows` to sample from), and `split`, which defaults to the training rows.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let Params { model, sampler } = parse_params(spec)?;
+    let Params { model, split, sampler } = parse_params(spec)?;
     model.check(&spec.schema)?;
-    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(PredictionProfiler::new(&model, spec.schema.clone(), sampler)))))
+    let split = split.unwrap_or(DataSplit::Train);
+    let profiler = PredictionProfiler { split, ..PredictionProfiler::new(&model, spec.schema.clone(), sampler) };
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(profiler))))
 }

@@ -12,7 +12,7 @@ use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_statistics::{
-    category_targets, counts, covariance, duplicates, examples, moments, power_transform, profile, quantiles, strata,
+    category_targets, counts, covariance, duplicates, examples, moments, power_transform, profile, quantiles, row_sketch, strata,
     target_association, target_summary, term_vocabulary, vocabulary, word_vectors,
 };
 
@@ -75,12 +75,13 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     statistic_entry("moments", "count, missing, mean, variance, min and max of each column", moments::build),
     statistic_entry(penalty_grid::NAME, "regularization path: linear models that differ only in their penalties, trained in shared passes", penalty_grid::build),
     statistic_entry("power", "the power transform exponent that makes each column closest to normal", |spec, _| power_transform::build(spec)),
-    statistic_entry("predictions", "a model's predictions on the training rows", |spec, _| predictions::build(spec)),
+    statistic_entry("predictions", "a model's predictions on one data split", |spec, _| predictions::build(spec)),
     statistic_entry("profile", "per-column profile of the training rows", profile::build),
     statistic_entry("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
     statistic_entry(summary::NAME, "standard errors, deviance and AIC of an unpenalized linear model", summary::build),
     statistic_entry("relations", "association of each column with the target", |spec, _| target_association::build(spec)),
     statistic_entry(crate::stacking::NAME, "products of the held-out residuals of several models, for stacking", crate::stacking::build),
+    statistic_entry(row_sketch::NAME, "fingerprints of the rows that a model is trained on", |spec, _| row_sketch::build(spec)),
     statistic_entry(sample::NAME, "a deterministic random sample of the rows", |spec, _| sample::build(spec)),
     statistic_entry(scores::NAME, "distribution of a binary classifier's scores per class", |spec, _| scores::build(spec)),
     statistic_entry("strata", "split boundaries for each stratum of a column", |spec, _| strata::build(spec)),

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::ExecutionError;
+use sheaf_statistics::drift::find_drift_metric;
 use sheaf_storage::json_store::JsonStore;
 
 use crate::versioned::{VersionedRecord, read_versioned};
@@ -46,7 +47,7 @@ pub struct MonitoringObservation {
     pub notes: Vec<String>,
     /// The active violations of this model version, each with the time at which it began.
     ///
-    /// A violation stays active until its threshold is checked again and passes.
+    /// A violation stays active until its threshold is checked again and passes, or its column is no longer monitored.
     pub standing: BTreeMap<String, String>,
     /// The violations that began with this observation.
     pub raised: Vec<String>,
@@ -109,6 +110,14 @@ impl MonitoringObservation {
         let violated: Vec<String> = self.violations().map(|limit| limit.name.clone()).collect();
         let passed = self.limits.iter().map(|limit| &limit.name).filter(|name| !violated.contains(name));
         self.cleared = passed.filter(|name| active.remove(*name).is_some()).cloned().collect();
+        // Version 0.5 also monitored the generated columns of a forecast.
+        let is_obsolete = |name: &String| {
+            name.rsplit_once('.')
+                .is_some_and(|(column, metric)| find_drift_metric(metric).is_some() && !self.figures.contains_key(column))
+        };
+        let obsolete: Vec<String> = active.keys().filter(|name| is_obsolete(name)).cloned().collect();
+        active.retain(|name, _| !obsolete.contains(name));
+        self.cleared.extend(obsolete);
         self.raised = violated.into_iter().filter(|name| !active.contains_key(name)).collect();
         active.extend(self.raised.iter().map(|name| (name.clone(), self.at.clone())));
         self.standing = active;
@@ -217,5 +226,15 @@ mod tests {
         assert_eq!(observe("1", &[("a", false), ("b", true)]), r#"+a - {"a": "1"}"#);
         assert_eq!(observe("2", &[("b", false)]), r#"+b - {"a": "1", "b": "2"}"#);
         assert_eq!(observe("3", &[("a", false), ("b", true)]), r#"+ -b {"a": "1"}"#);
+    }
+
+    #[test]
+    fn violation_ends_when_its_column_is_no_longer_monitored() {
+        let active = ["forecast_age.psi", "price.psi", "mase"].map(|name| (name.to_owned(), "1".to_owned()));
+        let figures = BTreeMap::from([("price".to_owned(), BTreeMap::new())]);
+        let mut observation = MonitoringObservation { figures, ..MonitoringObservation::default() };
+        observation.update_violations(active.into());
+        assert_eq!(observation.cleared, ["forecast_age.psi"]);
+        assert!(observation.standing.keys().eq(["mase", "price.psi"]));
     }
 }

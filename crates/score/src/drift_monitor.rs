@@ -5,13 +5,16 @@
 //! against their thresholds (in `limits`). A *slice* is the set of rows that have one value in a grouping column, such
 //! as `channel=web`.
 
+mod references;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::{LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
+use sheaf_job::forecast::DEFAULT_METRIC;
+use sheaf_job::{FOLDS, LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
 use sheaf_learn::metrics::fairness::{FairnessGroups, GroupMetrics};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::job_result::{JobResult, ResultState};
@@ -22,7 +25,12 @@ use sheaf_requests::job_request::PredictRequest;
 use sheaf_statistics::drift::{
     DRIFT_METRICS, DriftComparison, DriftCounts, DriftReference, DriftSpec, MAX_DRIFT_SLICES, SlicePredictions, find_drift_metric,
 };
-use sheaf_statistics::profile::ColumnProfile;
+
+pub use self::references::is_monitored_type;
+use self::references::{ColumnCheck, ModelReferences, ReferenceKind};
+
+/// The factor by which the error of a forecast's backtest may by default exceed its error in training.
+const MAX_BACKTEST_ERROR_RATIO: f64 = 3.0;
 
 /// Monitors one version of a model.
 pub struct DriftMonitor {
@@ -30,12 +38,20 @@ pub struct DriftMonitor {
     pub drift_spec: Arc<DriftSpec>,
     /// The thresholds.
     pub spec: MonitorSpec,
+    /// The default threshold on the error of a forecast's backtest.
+    pub backtest_threshold: Option<MonitorThreshold>,
+    reference_kind: ReferenceKind,
+    /// The numbers of monitored inputs and outputs. The other columns of `drift_spec` are second references.
+    column_counts: [usize; 2],
     /// The model, as an immutable reference.
     model: String,
     task: PredictionTask,
     /// Whether the positive class is the favorable outcome in fairness metrics.
     favors_positive: bool,
 }
+
+/// The comparisons of some columns with their references, and with their second references.
+type Comparisons<'a> = (&'a [DriftComparison<'a>], &'a [DriftComparison<'a>]);
 
 impl DriftMonitor {
     /// Creates a monitor for the model of `record`, using the given `monitor` section or the default thresholds.
@@ -57,26 +73,27 @@ impl DriftMonitor {
             )
         })?;
         let profile = TrainingProfile::load(&registry.documents(), profile).await?;
-        let monitor = monitor.cloned().unwrap_or_default().with_default_thresholds();
-        let is_monitored_input = |column: &&ColumnProfile| {
-            // The calendar's features advance like dates.
-            !record.job.forecast.as_ref().is_some_and(|forecast| forecast.is_calendar_column(&column.name))
-                && artifact.pipeline.inputs.iter().any(|(name, type_name)| *name == column.name && is_monitored_type(type_name))
-        };
-        let reference =
-            |column: &ColumnProfile| DriftReference::from_profile(column, record.job.columns.categorical.contains(&column.name));
-        let drift_spec = DriftSpec {
-            inputs: profile.columns.iter().filter(is_monitored_input).map(reference).collect(),
-            outputs: profile.predictions.iter().map(reference).collect(),
-            slices: monitor.group_columns(),
-        };
-        check_columns_monitored("monitor.drift", &monitor.drift, &drift_spec.inputs)?;
-        check_columns_monitored("monitor.prediction", &monitor.prediction, &drift_spec.outputs)?;
+        let configured = monitor.cloned().unwrap_or_default();
+        let monitor = configured.clone().with_default_thresholds();
+        let backtest_threshold = choose_backtest_threshold(record).filter(|_| monitor != configured);
+        let ModelReferences { kind: reference_kind, spec: drift_spec, column_counts } =
+            ModelReferences::new(record, artifact, &profile, &monitor);
+        check_columns_monitored("monitor.drift", &monitor.drift, &drift_spec.inputs[..column_counts[0]])?;
+        check_columns_monitored("monitor.prediction", &monitor.prediction, &drift_spec.outputs[..column_counts[1]])?;
         let favors_positive = monitor
             .favorable
             .as_ref()
             .map_or(Ok(true), |class| is_positive_class("monitor.favorable", class, &artifact.pipeline.schema.classes))?;
-        Ok(Self { drift_spec: Arc::new(drift_spec), spec: monitor, model, task: artifact.model.task(), favors_positive })
+        Ok(Self {
+            drift_spec: Arc::new(drift_spec),
+            spec: monitor,
+            backtest_threshold,
+            reference_kind,
+            column_counts,
+            model,
+            task: artifact.model.task(),
+            favors_positive,
+        })
     }
 
     /// Creates the monitor for a prediction request, or returns `None` if its rows are not monitored.
@@ -108,25 +125,16 @@ impl DriftMonitor {
             .zip(&counts.columns)
             .map(|(reference, current)| DriftComparison { reference, current, rows: counts.rows })
             .collect();
-        for comparison in &comparisons {
+        let (inputs, outputs) = comparisons.split_at(self.drift_spec.inputs.len());
+        let inputs = inputs.split_at(self.column_counts[0]);
+        let outputs = outputs.split_at(self.column_counts[1]);
+        for comparison in inputs.0.iter().chain(outputs.0) {
             let metrics = DRIFT_METRICS.iter().filter_map(|metric| {
                 Some((metric.name.to_owned(), (metric.compute)(comparison).filter(|value| value.is_finite())?))
             });
             observation.figures.insert(comparison.reference.name.clone(), metrics.collect());
         }
-        let (inputs, outputs) = comparisons.split_at(self.drift_spec.inputs.len());
-        self.spec.drift.iter().for_each(|threshold| check_threshold(threshold, inputs, &mut observation));
-        self.spec.prediction.iter().for_each(|threshold| check_threshold(threshold, outputs, &mut observation));
-        // Apply the Bonferroni correction, so that the overall false alarm rate stays within `rate`. A rate of 1
-        // disables the significance test.
-        let (test_count, rate) =
-            (observation.limits.iter().filter(|check| check.p_value.is_some()).count(), self.spec.alarm_rate());
-        for check in observation.limits.iter_mut().filter(|check| !check.passed && rate < 1.0) {
-            check.passed = check.p_value.is_some_and(|p| p * test_count as f64 > rate);
-            observation.notes.extend(
-                check.passed.then(|| format!("{check}; this is not statistically significant with {} rows", counts.rows)),
-            );
-        }
+        self.check_columns(inputs, outputs, &mut observation);
         // Compute the metrics of each slice.
         for column in &self.drift_spec.slices {
             match counts.slices.get(column) {
@@ -149,6 +157,43 @@ impl DriftMonitor {
             );
         }
         observation
+    }
+
+    /// Checks the thresholds on the inputs and the outputs.
+    fn check_columns<'a>(&'a self, inputs: Comparisons<'a>, outputs: Comparisons<'a>, observation: &mut MonitoringObservation) {
+        let mut checks = Vec::new();
+        for (thresholds, comparisons, is_output) in [(&self.spec.drift, inputs, false), (&self.spec.prediction, outputs, true)] {
+            for threshold in thresholds {
+                checks.extend(check_threshold(threshold, comparisons, is_output, observation));
+            }
+        }
+
+        // Apply the Bonferroni correction, so that the overall false alarm rate stays within `rate`. A rate of 1
+        // disables the significance test.
+        let rate = self.spec.alarm_rate();
+        let is_significant = |p_value: f64, test_count: usize| rate >= 1.0 || p_value * test_count as f64 <= rate;
+        let test_count = observation.limits.iter().filter(|limit| limit.p_value.is_some()).count();
+        let have_inputs_changed =
+            rate >= 1.0 || inputs.0.iter().any(|input| is_significant(input.combine_p_values(), inputs.0.len()));
+        for (limit, check) in observation.limits.iter_mut().zip(&checks).filter(|(limit, _)| !limit.passed) {
+            let reason = if limit.p_value.is_some_and(|p_value| !is_significant(p_value, test_count)) {
+                Some(format!("this is not statistically significant with {} rows", observation.rows))
+            } else {
+                let reason = check.explain_violation(self.reference_kind, have_inputs_changed, |p| is_significant(p, test_count));
+                reason.map(|reason| format!("this raises no alarm, because {reason}"))
+            };
+            limit.passed = reason.is_some();
+            observation.notes.extend(reason.map(|reason| format!("{limit}; {reason}")));
+        }
+
+        let measures_predictions = checks.iter().any(|check| check.is_output && check.metric.p_value.is_some());
+        if measures_predictions && matches!(self.reference_kind, ReferenceKind::InSample { .. }) {
+            observation.notes.push(
+                "the predictions are compared with those for the rows that the model was trained on, because it has none for \
+                 held-out rows; train it again with `split.test`"
+                    .to_owned(),
+            );
+        }
     }
 
     /// Adds the per-slice metrics of `column` to the observation, and checks the fairness thresholds.
@@ -192,9 +237,14 @@ impl DriftMonitor {
     }
 }
 
-/// Returns whether columns of this type are checked for drift. Dates and timestamps are not, since they always advance.
-pub fn is_monitored_type(type_name: &str) -> bool {
-    !["date", "timestamp", "list", "vector"].iter().any(|prefix| type_name.starts_with(prefix))
+/// Returns the default threshold on the error of a forecast, or `None` if the model is none or was not backtested.
+fn choose_backtest_threshold(record: &ModelRecord) -> Option<MonitorThreshold> {
+    record.job.forecast.as_ref().filter(|_| record.job.evaluate.is_forecast_metric(DEFAULT_METRIC))?;
+    let find_error = |split: &str| *record.result.split_metrics(split)?.get(DEFAULT_METRIC)?;
+    let error = ["test", "validation", FOLDS].into_iter().filter_map(find_error).reduce(f64::max)?;
+    // Up to a MASE of 1, the error is no larger than the usual change of the series.
+    let max = (100.0 * MAX_BACKTEST_ERROR_RATIO * error).ceil().max(100.0) / 100.0;
+    Some(MonitorThreshold { metric: DEFAULT_METRIC.to_owned(), max: Some(max), ..MonitorThreshold::default() })
 }
 
 /// Appends an observation to its model's history, and returns it as stored.
@@ -244,7 +294,8 @@ fn check_columns_monitored(path: &str, thresholds: &[MonitorThreshold], columns:
     })
 }
 
-fn evaluate_threshold(name: String, threshold: &MonitorThreshold, value: Option<f64>) -> ThresholdCheck {
+/// Compares a value with the bounds of a threshold.
+pub fn evaluate_threshold(name: String, threshold: &MonitorThreshold, value: Option<f64>) -> ThresholdCheck {
     ThresholdCheck {
         name,
         value,
@@ -255,13 +306,19 @@ fn evaluate_threshold(name: String, threshold: &MonitorThreshold, value: Option<
     }
 }
 
-/// Checks one threshold for every column to which its metric applies. A column that has lost all its values counts as a
-/// violation.
-fn check_threshold(threshold: &MonitorThreshold, comparisons: &[DriftComparison<'_>], observation: &mut MonitoringObservation) {
+/// Checks one threshold for every column to which its metric applies, and returns one entry for each limit that it adds
+/// to the observation. A column that has lost all its values counts as a violation.
+fn check_threshold<'a>(
+    threshold: &'a MonitorThreshold,
+    (comparisons, second_comparisons): Comparisons<'a>,
+    is_output: bool,
+    observation: &mut MonitoringObservation,
+) -> Vec<ColumnCheck<'a>> {
+    let mut checks = Vec::new();
     let Some(metric) = find_drift_metric(&threshold.metric) else {
-        return observation.notes.push(format!("unknown drift metric `{}`", threshold.metric));
+        observation.notes.push(format!("unknown drift metric `{}`", threshold.metric));
+        return checks;
     };
-    let initial_check_count = observation.limits.len();
     for comparison in comparisons.iter().filter(|comparison| threshold.covers(&comparison.reference.name)) {
         let (name, value) = (
             format!("{}.{}", comparison.reference.name, metric.name),
@@ -278,11 +335,14 @@ fn check_threshold(threshold: &MonitorThreshold, comparisons: &[DriftComparison<
                 p_value: metric.p_value.map(|compute_p_value| compute_p_value(comparison)),
                 ..evaluate_threshold(name, threshold, value)
             });
+            let second = second_comparisons.iter().find(|second| second.reference.name == comparison.reference.name);
+            checks.push(ColumnCheck { threshold, metric, comparison, second, is_output });
         } else if !threshold.columns.is_empty() {
             observation.notes.push(format!("{name} is not checked: the metric does not apply to this column"));
         }
     }
-    if observation.limits.len() == initial_check_count && threshold.columns.is_empty() {
+    if checks.is_empty() && threshold.columns.is_empty() {
         observation.notes.push(format!("`{}` is not checked: it applies to no column", metric.name));
     }
+    checks
 }

@@ -16,6 +16,7 @@ pub mod moments;
 pub mod power_transform;
 pub mod profile;
 pub mod quantiles;
+pub mod row_sketch;
 pub mod sort_key;
 mod sorted_runs;
 pub mod strata;

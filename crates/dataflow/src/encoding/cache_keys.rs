@@ -8,11 +8,13 @@
 //! text), only distinguish the kinds of parts.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use sheaf_learn_core::shard::FeatureKind;
 use sheaf_numeric::target_transform::TargetTransform;
+use sheaf_statistics::row_sketch::RowSketch;
 use sheaf_table_spec::JobParam;
 
 use crate::encoding::{EncodingSpec, OutputSource, RowIds, RowPredicate};
@@ -46,6 +48,7 @@ struct RowLayoutKey<'a> {
     filter: Option<(&'a str, &'a std::collections::BTreeMap<String, JobParam>)>,
     /// The ID columns, which exclude the rows in which they are null.
     not_null: &'a [String],
+    excluded_rows: &'a [Arc<RowSketch>],
 }
 
 /// The portion of a cache key that determines a column's values.
@@ -113,7 +116,7 @@ impl EncodingSpec {
             _ => &[],
         };
         let filter = self.filter.as_deref().map(|f| (f, &self.params));
-        let key = to_key(&RowLayoutKey { split: &self.split, filter, not_null });
+        let key = to_key(&RowLayoutKey { split: &self.split, filter, not_null, excluded_rows: &self.excluded_rows });
         // Hash a long key, because every part's key repeats it and a split may list a thousand groups.
         if key.len() > 1024 { format!("{:x}", Sha256::digest(key)) } else { key }
     }

@@ -21,6 +21,7 @@ use sheaf_statistics::profile::{abbreviate, needs_abbreviation};
 
 use crate::encoding::auxiliary::CompiledAuxiliaryColumn;
 use crate::encoding::numeric_column::encode_numeric;
+use crate::encoding::row_fingerprints::SketchLookup;
 use crate::encoding::row_labels::describe_row;
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
 use crate::features::batch::{BatchRows, ColumnValues, ColumnsByName, TrainingRows, category_column, plain_column};
@@ -54,6 +55,8 @@ pub struct CompiledEncoding {
     group: Option<ColumnReader>,
     /// The columns whose hash replaces the row ID. Rows with a null in one of them are left out.
     id_columns: Vec<ColumnReader>,
+    /// The lookups of [`EncodingSpec::excluded_rows`].
+    excluded_rows: Vec<SketchLookup>,
     /// The compiled predicates, keyed by their SQL text.
     predicates: BTreeMap<String, CompiledPredicate>,
     /// For each output, its compiled form if it is an auxiliary column.
@@ -101,6 +104,7 @@ impl CompiledEncoding {
             OutputSource::Auxiliary(auxiliary) => auxiliary.compile(&prepared, session).map(Some),
             _ => Ok(None),
         };
+        let excluded_rows = spec.excluded_rows.iter().map(|sketch| SketchLookup::compile(sketch, &prepared));
         Ok(CompiledEncoding {
             auxiliary: spec.outputs.iter().map(auxiliary).collect::<Result<_, _>>()?,
             schema: spec.schema(),
@@ -115,6 +119,7 @@ impl CompiledEncoding {
             split: role_reader(spec.split.input_column(), spec.split.input_type())?,
             fold_column: role_reader(spec.split.fold_column(), None)?,
             id_columns: ids,
+            excluded_rows: excluded_rows.collect::<Result<_, _>>()?,
             predicates: compile_predicates(spec, &prepared, session)?,
             reads_row_ids: spec.reads_row_ids(),
             spec: spec.clone(),
@@ -203,7 +208,7 @@ impl CompiledEncoding {
         Err(FitError::Data("the batch schema differs from the one that the encoding was compiled for".into()))
     }
 
-    /// Returns the mask of the rows that pass the filter and have no null ID column, or `None` if no rows are filtered.
+    /// Returns the mask of the rows that pass the filter, have no null ID column and are not excluded, or `None` if no rows are filtered.
     fn row_mask(&self, batch: &RecordBatch) -> Result<Option<BooleanArray>, FitError> {
         let mut mask = match &self.spec.filter {
             Some(filter) => Some(self.evaluate_predicate(filter, batch)?),
@@ -213,6 +218,11 @@ impl CompiledEncoding {
             let null_mask = missing_mask(&reader.read(batch)?, reader.ty);
             let current_mask = mask.take().unwrap_or_else(|| BooleanArray::from(vec![true; batch.num_rows()]));
             mask = Some(current_mask.values().iter().zip(null_mask.values().iter()).map(|(k, n)| Some(k && !n)).collect());
+        }
+        for lookup in &self.excluded_rows {
+            let answers = lookup.look_up(batch)?;
+            let is_kept = |row: usize| answers[row] == Some(false) && mask.as_ref().is_none_or(|mask| mask.value(row));
+            mask = Some((0..answers.len()).map(|row| Some(is_kept(row))).collect());
         }
         Ok(mask)
     }
@@ -389,7 +399,7 @@ impl ColumnReader {
     }
 
     /// Like [`Self::read`], but keeps a dictionary of strings.
-    fn read_categories(&self, batch: &RecordBatch) -> Result<ArrayRef, FitError> {
+    pub(super) fn read_categories(&self, batch: &RecordBatch) -> Result<ArrayRef, FitError> {
         let column = batch.column(self.index);
         if self.ty == FeatureType::Text && as_string_dictionary(column).is_some() {
             Ok(Arc::clone(column))

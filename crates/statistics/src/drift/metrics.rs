@@ -148,6 +148,14 @@ impl DriftComparison<'_> {
             .then(|| self.reference.distribution.grid.count_unlisted(self.current) as f64 / self.rows as f64)
     }
 
+    /// Returns the fraction of new rows beyond the outermost edges, or with an unseen category.
+    pub fn fraction_out_of_range(&self) -> f64 {
+        match (self.edges(), &self.current.rows[..]) {
+            (Some(_), [below, .., above]) => (below + above) as f64 / self.rows as f64,
+            _ => self.unseen_fraction().unwrap_or_default(),
+        }
+    }
+
     /// Returns the mean of the new rows of a numeric column.
     fn mean(&self) -> Option<f64> {
         let edge_sums = self.edges()?.iter().enumerate().map(|(index, edge)| edge * self.current.rows[2 * index + 1] as f64);
@@ -156,8 +164,13 @@ impl DriftComparison<'_> {
     }
 
     /// Returns the fraction of missing values in the training rows and in the new rows.
-    fn null_fractions(&self) -> [f64; 2] {
+    pub fn null_fractions(&self) -> [f64; 2] {
         [self.reference.missing as f64 / self.reference.rows as f64, (self.rows - self.current.total()) as f64 / self.rows as f64]
+    }
+
+    /// Returns a p-value for a change in either the distribution or the fraction of missing values.
+    pub fn combine_p_values(&self) -> f64 {
+        2.0 * self.distribution_p_value().min(self.null_shift_p_value())
     }
 
     fn null_shift_p_value(&self) -> f64 {

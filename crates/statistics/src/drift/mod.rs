@@ -59,6 +59,22 @@ impl DriftReference {
             distribution,
         }
     }
+
+    /// Builds a reference for [`DriftComparison::fraction_out_of_range`]. The range of a numeric column is widened on both
+    /// sides by `margin` times its width.
+    pub fn from_range(column: &ColumnProfile, margin: f64) -> Self {
+        let mut reference = Self::from_profile(column, /* holds_category_codes */ false);
+        if let Some(numbers) = &column.numbers {
+            let widen = |(min, max): (f64, f64)| {
+                let extension = margin * histogram::clamp_to_finite(max - min);
+                [min - extension, max + extension].map(histogram::clamp_to_finite).to_vec()
+            };
+            let mut edges = numbers.min.zip(numbers.max).map(widen).unwrap_or_default();
+            edges.dedup();
+            reference.distribution = ColumnDistribution::from_edges(edges, &[]);
+        }
+        reference
+    }
 }
 
 /// The columns that are monitored for drift during scoring.

@@ -32,12 +32,12 @@ impl ProfileSampler {
 
     /// Returns the indices of the sampled training rows of a shard, in ascending order.
     pub(crate) fn sample_rows(&self, shard: &EncodedShard) -> Vec<usize> {
-        self.sample_rows_with_size(shard, PROFILE_SAMPLE_ROWS)
+        self.sample_rows_with_size(shard, DataSplit::Train, PROFILE_SAMPLE_ROWS)
     }
 
-    /// Returns the sampled training rows of a shard for a total sample size of about `target_size`.
-    pub fn sample_rows_with_size(&self, shard: &EncodedShard, target_size: u64) -> Vec<usize> {
-        let rows = shard.range(DataSplit::Train);
+    /// Returns the sampled rows of a shard's data split, for a total sample size of about `target_size`.
+    pub fn sample_rows_with_size(&self, shard: &EncodedShard, split: DataSplit, target_size: u64) -> Vec<usize> {
+        let rows = shard.range(split);
         if self.rows <= target_size {
             return rows.collect();
         }
