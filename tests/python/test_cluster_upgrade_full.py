@@ -48,7 +48,8 @@ class LocalUpgrade(LocalClusterCase):
         self.check_state()
         self.run_program(OLD_PROGRAM, "submit", "job.yaml", "--wait")
 
-        self.assertNotIn("retention", self.up(self.file).stdout)
+        # Only a cluster that Sheaf 0.4 created has no default retention.
+        self.assertEqual("retention" not in self.up(self.file).stdout, old_version.startswith("0.4."))
         self.assertIn(self.ask("cluster status")["version"], self.sheaf("--version").stdout)
         self.assertEqual(len(list(self.home.glob("programs/*"))), 1)
         self.check_state()
