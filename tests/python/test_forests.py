@@ -44,7 +44,7 @@ class ManyCategories(Case):
         make_products(10_000, 5000).to_parquet(self.folder / "large.parquet")
         sections = {"tables": {"rows": "large.parquet"}, "columns": {"target": "y"}, "publish": {}}
         self.write("large", train={"algorithm": "auto"}, **sections)
-        command = [PROGRAM, "run", "large.yaml", "--workers", "1", "--store", "large"]
+        command = [PROGRAM, "run", "large.yaml", "--workers", "1", "--threads", "2", "--store", "large"]
         log = self.folder / "large.log"
         peak = 0
         with log.open("w") as lines, subprocess.Popen(command, cwd=self.folder, stdout=lines, stderr=lines) as job:
