@@ -95,11 +95,11 @@ class GrownTable(ComparisonCase):
     def test_a_large_table_is_sampled_in_full_tier(self):
         rows = draw_rows(500_000)
         self.fit("large", self.save("large", rows[:400_000]), LINEAR, shard_rows=65536)
-        self.fit("small", self.save("small", draw_rows(100, 1)), LINEAR)
+        self.fit("small", self.save("small", draw_rows(100, 1)), LINEAR, shard_rows=65536)
         self.assertLess(max(file.stat().st_size for file in (self.folder / ".sheaf/objects").iterdir()), 2.5e6)
 
         def compare(rows):
-            return self.ask(f"models compare large small --replicates 0 --table rows={self.save('some', rows)}")
+            return self.ask(f"models compare large small --replicates 0 --input {self.save('some', rows)}")
 
         self.assertAlmostEqual(compare(rows[390_000:410_000])["models"][0]["rows"], 2500, delta=150)
         fresh = compare(rows[400_000:420_000])
