@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from ._buckets import read_credentials
 from ._program import SheafError, Unreachable, call, call_json, program
 from ._scratch import ScratchDirectory, remove_abandoned
 
@@ -68,13 +69,13 @@ class Cluster:
     is_local = False
     """Whether the cluster can read files on this machine."""
 
-    def env(self, folders: Iterable[Path] = ()) -> Mapping[str, str]:
+    def env(self, folders: Iterable[Path | str] = ()) -> Mapping[str, str]:
         """Returns the environment variables that connect the `sheaf` command to this cluster.
 
         Parameters
         ----------
         folders
-            The local directories that the job reads, which only the local cluster uses.
+            The local directories and the buckets that the job accesses, which only the local cluster uses.
         """
         return self._env
 
@@ -112,6 +113,8 @@ class Session(Cluster):
         self._options = [("--workers", workers), ("--memory", memory), ("--threads", threads), ("--gpus", gpus)]
         self._store = store()
         self._folders: set[Path] = set()
+        self._buckets: set[str] = set()
+        self._credentials: dict[str, str] = {}
         self._scratch: ScratchDirectory | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._env = {}
@@ -147,25 +150,29 @@ class Session(Cluster):
         """
         return Path(tempfile.mkdtemp(prefix="table-", dir=self.scratch()))
 
-    def env(self, folders: Iterable[Path] = ()) -> Mapping[str, str]:
+    def env(self, folders: Iterable[Path | str] = ()) -> Mapping[str, str]:
         """Starts the cluster if necessary, and returns the environment variables that connect to it.
 
         The cluster can read the current directory, the temporary directory and `folders`. It is restarted if it has
-        exited or does not have access to one of these.
+        exited, does not have access to one of these, or has outdated credentials for a bucket.
 
         Parameters
         ----------
         folders
-            The local directories that the job reads.
+            The local directories that the job accesses, and its buckets as `SCHEME://BUCKET`.
         """
+        locations = set(folders)
+        buckets = {location for location in locations if isinstance(location, str)}
         with self._lock:
-            wanted = {self.scratch(), Path.cwd(), *(folder.resolve() for folder in folders)}
+            wanted = {self.scratch(), Path.cwd(), *(Path(folder).resolve() for folder in locations - buckets)}
             is_accessible = all(any(folder.is_relative_to(known) for known in self._folders) for folder in wanted)
+            if buckets and not (buckets <= self._buckets and self._credentials == read_credentials()):
+                is_accessible = False
             if self._process is not None and (self._process.poll() is not None or not is_accessible):
                 self._stop()
             if self._process is None:
                 self._folders |= wanted
-                self._start()
+                self._start(self._buckets | buckets)
             return self._env
 
     def close(self) -> None:
@@ -176,11 +183,11 @@ class Session(Cluster):
                 self._scratch.release()
                 self._scratch = None
 
-    def _start(self) -> None:
+    def _start(self, buckets: set[str]) -> None:
         folders = [folder for folder in sorted(self._folders) if folder.is_dir()]
         options = [f"{name}={value}" for name, value in self._options if value is not None]
         command = [program(), "cluster", "start", "--no-context", "--until-eof", "-o", "json", "--store", self._store]
-        command += ["--allow-python", *options, *(f"--allow={folder}" for folder in folders)]
+        command += ["--allow-python", *options, *(f"--allow={location}" for location in [*folders, *sorted(buckets)])]
         # Do not pass on the addresses and credentials of the user's other clusters.
         excluded = ("SHEAF_ADDR", "SHEAF_CONTEXT", "SHEAF_SECRET", "SHEAF_TLS", "SHEAF_API_TOKEN")
         env = {name: value for name, value in os.environ.items() if not name.startswith(excluded)}
@@ -194,10 +201,16 @@ class Session(Cluster):
             line = process.stdout.readline()
             if not line:
                 code = process.wait()
-                raise SheafError(f"failed to start the local cluster: `sheaf cluster start` exited with code {code}")
+                message = f"failed to start the local cluster: `sheaf cluster start` exited with code {code}"
+                # A bucket that cannot be opened must not keep the next call from starting the cluster.
+                self._buckets = set()
+                hint = f"; check the settings for {', '.join(sorted(buckets))}" if buckets else ""
+                raise SheafError(message + hint)
             output += line
         started = json.loads(output)
         self._process = process
+        self._buckets = buckets
+        self._credentials = read_credentials()
         self._env = {"SHEAF_ADDR": started["address"], "SHEAF_SECRET": started["secret"], "SHEAF_SECRET_FILE": ""}
         self._env |= {"SHEAF_TLS_CA": "", "SHEAF_TLS_CERT": "", "SHEAF_TLS_KEY": ""}
         self._env |= {"SHEAF_API_TOKEN": "", "SHEAF_API_TOKEN_FILE": ""}

@@ -12,12 +12,13 @@ import shutil
 import tempfile
 import uuid
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 
+from ._buckets import list_buckets, list_buckets_of_job_file
 from ._cluster import Cluster, inspect_data, select_cluster, session, store
 from ._frames import category_columns, is_frame, is_location, is_text, name_table_file, read_stream, to_table
 from ._model import Model
@@ -257,7 +258,8 @@ class Job(VersionedPickle):
         InvalidJob
             If the job is invalid.
         CheckFailedError
-            If a check fails or a metric violates its threshold.
+            If a check fails or a metric violates its threshold. If the rows of a `predict` section have drifted, their
+            predictions are written first, and the error's `run` has their location.
         """
         cluster = select_cluster(on)
         arguments, folders = self._arguments(changes, cluster, tables=True)
@@ -296,14 +298,16 @@ class Job(VersionedPickle):
 
     def _arguments(
         self, changes: Mapping[str, Any] | None, cluster: Cluster, *, tables: bool
-    ) -> tuple[list[str], list[Path]]:
-        """Returns the command-line arguments for the job, and the directories that it reads.
+    ) -> tuple[list[str], list[Path | str]]:
+        """Returns the command-line arguments for the job, and the directories and buckets that it accesses.
 
         `tables` is whether the subcommand accepts `--table`.
         """
         entries = {name: self._table_entry(name) for name in self._tables}
         # A cluster may be sent only these tables, and not their neighbors that a job file might name.
-        folders = _folders(entries) if cluster.is_local else [Path(path) for path in _local_paths(entries)]
+        folders: list[Path | str] = [Path(path) for path in _local_paths(entries)]
+        if cluster.is_local:
+            folders = [*_folders(entries), *self._list_buckets(entries, changes)]
         options = _set_options(changes)
         if self._file is not None:
             arguments = [str(self._file), *options, *_table_options(entries, tables)]
@@ -312,6 +316,14 @@ class Job(VersionedPickle):
             return arguments, [self._file.parent, *folders]
         file, code_folders = self._write_job_file(self._document(entries, changes, cluster))
         return [str(file), *options, *_roots(code_folders)], [file.parent, *folders]
+
+    def _list_buckets(self, entries: Mapping[str, Any], changes: Mapping[str, Any] | None) -> list[str]:
+        """Returns the buckets of the job's tables and outputs."""
+        buckets = list_buckets(_strings([entries, self._sections, changes]))
+        # The `sheaf` command reports a job file that cannot be read.
+        if self._file is not None and self._file.is_file():
+            buckets += list_buckets_of_job_file(self._file.read_text("utf-8", "replace"))
+        return buckets
 
     def _make_code_folder(self) -> Path:
         folder = session().make_folder()
@@ -366,7 +378,7 @@ class Job(VersionedPickle):
             "-o",
             "json",
             *_set_options(changes),
-            *_roots(_folders(entries) + code_folders),
+            *_roots([*_folders(entries), *code_folders, *self._list_buckets(entries, changes)]),
         ]
         prepared = json.loads(inspect_data(cluster, command, quiet=True, source_map=self._build_source_map()))[
             "columns"
@@ -378,7 +390,7 @@ class Job(VersionedPickle):
             warnings.warn(message, stacklevel=2)
         return [name for name, kind in kinds.items() if kind.startswith(("int", "uint"))]
 
-    def _warn_of_categories(self, arguments: list[str], folders: list[Path], cluster: Cluster) -> None:
+    def _warn_of_categories(self, arguments: list[str], folders: list[Path | str], cluster: Cluster) -> None:
         """Warns about categorical columns that a job file treats as numbers.
 
         The file is not adjusted, because it must behave the same here as in production.
@@ -645,8 +657,8 @@ def _strings(value: Any) -> Iterator[str]:
             yield from _strings(item)
 
 
-def _roots(folders: list[Path]) -> list[str]:
-    return [f"--allow-root={folder}" for folder in sorted(set(folders))]
+def _roots(folders: Iterable[Path | str]) -> list[str]:
+    return [f"--allow-root={folder}" for folder in sorted(set(map(str, folders)))]
 
 
 def _setting(value: Any) -> str:

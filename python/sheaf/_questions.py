@@ -11,9 +11,10 @@ from typing import Any
 
 import pyarrow as pa
 
+from ._buckets import list_buckets, list_buckets_of_sql
 from ._cluster import Cluster, inspect_data, select_cluster
 from ._frames import is_location, move_versions_to_names, read_stream
-from ._job import _absolute, _folder, discard_frame, write_frame
+from ._job import _absolute, _folder, _strings, discard_frame, write_frame
 from ._program import call
 from ._results import AttributeDict
 
@@ -60,7 +61,8 @@ def sql(
         options += [] if dialect is None else [f"--dialect={dialect}"]
         options += [] if cluster.is_local else ["--upload=on"]
         command = ["sql", statement, "-o", "arrow", *names, *options]
-        return call(command, env=cluster.env(folders + _list_folders(statement)), read=read_stream)
+        buckets = list_buckets(_strings(tables)) + list_buckets_of_sql(statement)
+        return call(command, env=cluster.env([*folders, *_list_folders(statement), *buckets]), read=read_stream)
     finally:
         _discard_frames(frames)
 

@@ -1,4 +1,4 @@
-"""The part of S3's protocol that small Delta tables need, over a local directory that other tools can read."""
+"""The part of S3's protocol that small tables need, over a local directory that other tools can read."""
 
 import hashlib
 import re
@@ -11,11 +11,15 @@ class DirectoryBucket:
 
     def __init__(self, directory):
         self.directory, self.lock, self.lost_replies = directory, threading.Lock(), 0
+        self.parts = {}
 
     def __call__(self, request):
         url = urlsplit(request.path)
         key = unquote(url.path).removeprefix("/lake").lstrip("/")
+        query = dict(parse_qsl(url.query, keep_blank_values=True))
         with self.lock:
+            if "uploads" in query or "uploadId" in query:
+                return self.upload(key, query, request)
             if request.method == "POST":
                 return self.delete(re.findall("<Key>(.*?)</Key>", request.body.decode()))
             if request.method == "DELETE":
@@ -23,6 +27,23 @@ class DirectoryBucket:
             if request.method == "PUT":
                 return self.put(self.directory / key, request)
             return self.get(self.directory / key, request) if key else self.list(dict(parse_qsl(url.query)))
+
+    def upload(self, key, query, request):
+        """Starts, continues, completes or aborts a multipart upload."""
+        if "uploads" in query:
+            upload = len(self.parts)
+            self.parts[str(upload)] = {}
+            return 200, {}, f"<Result><UploadId>{upload}</UploadId></Result>".encode()
+        parts = self.parts[query["uploadId"]]
+        if request.method == "PUT":
+            parts[int(query["partNumber"])] = request.body
+            return 200, {"etag": '"part"'}, b""
+        if request.method == "DELETE":
+            return 204, {}, b""
+        file = self.directory / key
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(b"".join(parts[number] for number in sorted(parts)))
+        return 200, {}, f"<Result><ETag>{compute_etag(file)}</ETag></Result>".encode()
 
     def delete(self, keys):
         for key in keys:

@@ -19,9 +19,10 @@ from typing import Any
 import pyarrow as pa
 from pyspark.sql import types as t
 
+from .._buckets import list_buckets
 from .._cluster import Cluster, session, store
 from .._frames import read_stream
-from .._job import Run, _folders, _local_paths
+from .._job import Run, _folders, _local_paths, _strings
 from .._program import InvalidJob, SheafError, call, call_json
 from .._yaml import literal as escape_parameters
 from ._actions import InterruptibleLock, label_command
@@ -323,8 +324,9 @@ class Engine:
         if (warehouse := self._find_warehouse()) and not Path(warehouse).is_dir():
             return {}
         rows = self.execute(_LIST_TABLES).to_pylist()
-        folders = _folders({row["location"]: row["location"] for row in rows if row["type"] == "EXTERNAL"})
-        self.find_catalog_engine().cluster.env([folder.parent for folder in folders if folder.is_dir()])
+        locations = {row["location"]: row["location"] for row in rows if row["type"] == "EXTERNAL"}
+        folders = [folder.parent for folder in _folders(locations) if folder.is_dir()]
+        self.find_catalog_engine().cluster.env([*folders, *list_buckets(locations)])
         return {f"{row['database']}.{row['name']}": row for row in rows}
 
     def allow(self, path: str) -> str:
@@ -332,6 +334,7 @@ class Engine:
         location = locate(path).rstrip("/")
         cluster = self.find_catalog_engine().cluster
         if not cluster.is_local or "://" in location:
+            cluster.env(list_buckets([location]))
             return location
         cluster.env([next(folder for folder in Path(location).resolve().parents if folder.is_dir())])
         return str(Path(location).resolve())
@@ -431,7 +434,7 @@ class Engine:
             file.flush()
             options = label_command(self.conf["spark.app.name"]) + ([] if self.cluster.is_local else uploads)
             source_map = build_source_map(query, self.column_names, self.aliases, self.folder)
-            env = self.cluster.env(_folders(query.tables))
+            env = self.cluster.env([*_folders(query.tables), *list_buckets(_strings([query.tables, sections]))])
             yield [file.name, *options], {"env": env, "source_map": source_map, "quiet": True, "use_server": True}
 
     def _declare_code(self, query: Query) -> dict[str, Any]:
