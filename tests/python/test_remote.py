@@ -295,6 +295,18 @@ class Remote(unittest.TestCase):
         self.sheaf("predict risk --input - --to - --monitor on", 8, given=stream(drifted))
         self.assertEqual([one["source"] for one in model.observations()], ["monitor", "predict", "predict"])
 
+    def test_drifted_rows_reach_a_text_file_and_python(self):
+        job = sheaf.Job(name="watched", tables={"t": self.rows}, publish={}, monitor=True, **SECTIONS)
+        model = job.run(on=self.cluster, quiet=True).model
+        drifted = self.new.assign(a=self.new.a + 3)
+        with self.assertWarnsRegex(UserWarning, "a.psi"):
+            expected = model.predict(t=drifted)["probability"]
+        drifted.to_csv(self.laptop / "shifted.csv", index=False)
+        for folder in (self.laptop, self.lake):
+            self.assert_fails(f"predict watched --table t=shifted.csv --to {folder}/scores.csv", 8, "a.psi")
+            np.testing.assert_allclose(pd.read_csv(folder / "scores.csv")["probability"], expected, rtol=1e-12)
+        self.assert_fails("predict watched --table t=shifted.csv --to shifted.csv", 2, "has the rows to score")
+
     def test_python_jobs_and_models(self):
         on = self.cluster
         job = sheaf.Job(name="frames", tables={"rows": self.rows}, publish={}, **SECTIONS)

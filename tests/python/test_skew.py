@@ -19,6 +19,7 @@ CATEGORIES = ["plan", "zip", "day", "member"]
 FLOORS = {"categorize": "floor"}
 NATIVE = {"features": [{"one_hot": "day"}]}
 NUMERIC = {"features": [{"one_hot": CATEGORIES}, FLOORS]}
+LINEAR = {"algorithm": "linear_regression", "l2": 1e-6}
 TREES = {"algorithm": "gradient_boosting", "trees": 3, "min_samples_leaf": 2}
 # For each task: its columns, their roles, and the other sections of its job.
 TASKS = {
@@ -122,8 +123,9 @@ class Tasks(SkewCase):
             fields = generate_fields(120, marker, random)[["id", *columns]]
             fields.to_csv(self.folder / f"{name}.csv", index=False)
             frame = pd.read_csv(self.folder / f"{name}.csv")
-            # A graph has no edge without a source.
-            frame.dropna(subset=["plan"] if task == "graph_cluster" else []).to_parquet(self.folder / f"{name}.parquet")
+            # These learners reject training rows without a key.
+            keys = ["plan"] if task in ("graph_cluster", "recommendation") else []
+            frame.dropna(subset=keys).to_parquet(self.folder / f"{name}.parquet")
 
             reader = ["csv", "parquet"][(number + seed) % 2]
             train = sections["train"] | ({"task": task} if sections["train"] is TREES else {})
@@ -148,7 +150,9 @@ class Tasks(SkewCase):
         found["parquet"] = self.score_file(name, "new.parquet")
 
         def list_rows(scored):
-            return [str(row) for row in scored[sorted(scored)].astype(object).where(scored.notna(), None).values]
+            # pandas makes floats of an integer column that has nulls.
+            scored = scored.astype(dict.fromkeys(scored.select_dtypes("number"), float))
+            return [repr(list(row)) for row in scored[sorted(scored)].astype(object).where(scored.notna(), None).values]
 
         expected = np.array(list_rows(found[training_reader][0]))
         is_plain = (fields["plan"] != marker).to_numpy()
@@ -170,8 +174,6 @@ class Tasks(SkewCase):
 
 
 class Warnings(SkewCase):
-    LINEAR = {"algorithm": "linear_regression", "l2": 1e-6}
-
     def train_means(self, name, means, features, **sections):
         """Trains a model that predicts the given number for each value of `plan`."""
         rows = pd.DataFrame({"plan": list(means) * 20, "y": list(means.values()) * 20}).rename_axis("id").reset_index()
@@ -179,7 +181,7 @@ class Warnings(SkewCase):
         rows.to_csv(self.folder / f"{name}.csv", index=False)
         file = f"{name}.csv" if "table" in sections else f"{name}.parquet"
         columns = {"key": "id", "target": "y"}
-        self.train_on(name, file, columns=columns, features=features, train=self.LINEAR, **sections)
+        self.train_on(name, file, columns=columns, features=features, train=LINEAR, **sections)
 
     def assert_warns(self, model, values, pattern):
         messages = self.score_frame(model, pd.DataFrame({"plan": values}))[1]

@@ -473,6 +473,26 @@ fn all_entry_points_score_the_same_inputs() {
 }
 
 #[test]
+fn every_reader_gives_the_same_predictions_or_a_warning() {
+    passes("test_skew");
+}
+
+#[test]
+fn predictions_reach_text_files_and_survive_drift() {
+    passes("test_prediction_output");
+}
+
+#[test]
+fn python_and_pyspark_reach_buckets_with_the_standard_variables() {
+    passes("test_buckets");
+}
+
+#[test]
+fn forests_are_small_and_separate_light_rows() {
+    passes("test_forests");
+}
+
+#[test]
 fn forecasts_use_only_the_past_and_follow_the_calendar() {
     passes("test_forecast");
     passes("test_forecast_robustness");
