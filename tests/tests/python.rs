@@ -497,6 +497,7 @@ fn forecasts_use_only_the_past_and_follow_the_calendar() {
     passes("test_forecast");
     passes("test_forecast_robustness");
     passes("test_forecast_calendar");
+    passes("test_forecast_events");
 }
 
 #[test]
@@ -597,6 +598,26 @@ fn unsupervised_learners_match_their_peers() {
 #[test]
 fn similarity_joins_find_close_pairs() {
     passes("test_similarity");
+}
+
+#[test]
+fn jobs_survive_broken_requests_full_disks_and_slow_triggers() {
+    passes("test_cluster_faults");
+}
+
+#[test]
+fn the_default_monitor_is_silent_on_held_out_rows() {
+    passes("test_default_monitor");
+}
+
+#[test]
+fn models_are_compared_on_unseen_rows() {
+    passes("test_model_comparison");
+}
+
+#[test]
+fn paths_and_names_in_another_case() {
+    passes("test_sql_names");
 }
 
 #[test]
