@@ -3,7 +3,8 @@
 //! Submission also fixes the job's current time (`now_ns`) and the model versions that it refers to, so that a retry
 //! sees the same values.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
 
 use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::id::{JobId, Millis};
@@ -15,34 +16,51 @@ use sheaf_proto::v1;
 use sheaf_requests::job_request::JobRequest;
 use sheaf_score::sql_models::pin_job_models;
 use sheaf_storage::gc_roots::ROOTS_FILE;
-use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, oneshot};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
+use crate::keyed_slots::KeyedSlots;
 use crate::validate::table_versions::pin_table_versions;
 use crate::validate::{PinnedModels, ValidatedRequest, user_code, validate};
 use crate::wire::{internal_status, job_error_to_proto, quota_status, unavailable_status};
 use crate::{catalog, crash, tenancy};
 
-/// The number of lock stripes, which bounds how many requests are validated concurrently.
-const LOCK_STRIPES: usize = 16;
+/// The number of slots in which requests are validated, which spreads a burst of them over time.
+const VALIDATION_SLOTS: usize = 16;
+/// The time after which a request continues without its slot, because it is probably waiting for the user's data.
+const MAX_SLOT_TIME: Duration = Duration::from_secs(2);
 
 /// The maximum lengths of an idempotency key and a namespace, in bytes.
 const MAX_KEY_BYTES: usize = 256;
 const MAX_NAMESPACE_BYTES: usize = 63;
 
-/// Striped locks that serialize submissions with the same idempotency key.
-#[derive(Debug, Default)]
-pub struct SubmitLocks([Mutex<()>; LOCK_STRIPES]);
+/// Serializes submissions with the same idempotency key, and limits the rate at which the others begin.
+#[derive(Debug)]
+pub struct SubmitLocks {
+    keys: KeyedSlots<1>,
+    slots: Arc<Semaphore>,
+}
+
+impl Default for SubmitLocks {
+    fn default() -> Self {
+        Self { keys: KeyedSlots::default(), slots: Arc::new(Semaphore::new(VALIDATION_SLOTS)) }
+    }
+}
 
 impl SubmitLocks {
-    /// Locks the stripe that `key` hashes to.
-    pub async fn lock_key(&self, key: &str) -> MutexGuard<'_, ()> {
-        let mut hasher = DefaultHasher::new();
-        key.hash(&mut hasher);
-        self.0[hasher.finish() as usize % LOCK_STRIPES].lock().await
+    /// Locks a key, and takes a slot. Dropping the result releases both.
+    pub async fn lock_key(&self, key: &str) -> (OwnedSemaphorePermit, AbortOnDropHandle<()>) {
+        let lock = self.keys.acquire(key).await;
+        let slot = Arc::clone(&self.slots).acquire_owned().await;
+        let release_later = async move {
+            tokio::time::sleep(MAX_SLOT_TIME).await;
+            drop(slot);
+        };
+        (lock, AbortOnDropHandle::new(tokio::spawn(release_later)))
     }
 }
 
@@ -286,4 +304,17 @@ pub(crate) async fn list_workers(context: &CoordinatorContext) -> Result<Vec<v1:
     let (reply, workers) = oneshot::channel();
     context.events.send(LoopInput::ListWorkers(reply));
     workers.await.map_err(|_| stopping_status())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stalled_submissions_do_not_block_another_key() {
+        let locks = SubmitLocks::default();
+        let keys: Vec<String> = (0..=VALIDATION_SLOTS).map(|key| key.to_string()).collect();
+        let all_held = futures::future::join_all(keys.iter().map(|key| locks.lock_key(key)));
+        assert!(tokio::time::timeout(30 * MAX_SLOT_TIME, all_held).await.is_ok());
+    }
 }
