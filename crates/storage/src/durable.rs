@@ -82,7 +82,12 @@ pub(crate) fn write_file(path: &Path, may_replace: bool, write: impl FnOnce(&mut
 fn create_staging_file(path: &Path) -> io::Result<(File, PathBuf)> {
     let mut number = 1;
     loop {
-        path.parent().map(create_directories).transpose()?;
+        // If another process has just removed an empty ancestor, creating the file fails too, and both are repeated.
+        if let Some(Err(error)) = path.parent().map(create_directories)
+            && error.kind() != ErrorKind::NotFound
+        {
+            return Err(error);
+        }
         let mut staging = path.as_os_str().to_owned();
         staging.push(format!("#{number}"));
         match File::create_new(&staging) {

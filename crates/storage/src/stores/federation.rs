@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use object_store::CredentialProvider;
+use object_store::client::{HttpClient, HttpRequest};
 use object_store::gcp::GcpCredential;
 use reqwest::RequestBuilder;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use super::idle_timeout::IDLE_TIMEOUT;
+use super::retry::RetryingConnector;
 
 /// The OAuth scope that is requested for access tokens.
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
@@ -54,7 +55,10 @@ struct TokenFormat {
 /// Provides access tokens for an external account, and caches each for half of its lifetime.
 pub(super) struct FederatedCredentials {
     account: ExternalAccount,
+    /// Builds the requests.
     client: reqwest::Client,
+    /// Sends them, with the retries of the store's own requests.
+    sender: HttpClient,
     /// The time at which the token must be renewed, and the token.
     cached: Mutex<Option<(Instant, Arc<GcpCredential>)>>,
 }
@@ -68,7 +72,7 @@ impl fmt::Debug for FederatedCredentials {
 
 impl FederatedCredentials {
     /// Reads a credential file. Returns `None` if the file has another type.
-    pub(super) fn from_file(path: &str) -> Result<Option<Self>, String> {
+    pub(super) fn from_file(path: &str, connector: RetryingConnector) -> Result<Option<Self>, String> {
         let invalid_file_message = |error: &dyn fmt::Display| format!("cannot read the credential file {path}: {error}");
         let bytes = std::fs::read(path).map_err(|e| invalid_file_message(&e))?;
         let document: Value = serde_json::from_slice(&bytes).map_err(|e| invalid_file_message(&e))?;
@@ -83,8 +87,10 @@ impl FederatedCredentials {
                   token `file` or `url`, or the key of a service account",
             ));
         }
-        let client = reqwest::Client::builder().timeout(IDLE_TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
-        Ok(Some(Self { account, client: client.map_err(|e| invalid_file_message(&e))?, cached: Mutex::new(None) }))
+        let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build();
+        let client = client.map_err(|e| invalid_file_message(&e))?;
+        let sender = connector.wrap(HttpClient::new(client.clone()));
+        Ok(Some(Self { account, client, sender, cached: Mutex::new(None) }))
     }
 
     /// Returns the identity provider's current token.
@@ -95,7 +101,7 @@ impl FederatedCredentials {
             None => {
                 let request = self.client.get(source.url.as_deref().unwrap_or_default());
                 let request = source.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
-                send(request, "the identity provider").await?
+                self.send(request, "the identity provider").await?
             }
         };
         match source.format.as_ref().and_then(|format| format.subject_token_field_name.as_deref()) {
@@ -118,25 +124,34 @@ impl FederatedCredentials {
         if let Some(project) = &account.workforce_pool_user_project {
             form.push(("options", json!({"userProject": project}).to_string()));
         }
-        let exchange_response = parse_json(&send(self.client.post(&account.token_url).form(&form), "the token service").await?)?;
+        let exchange_response =
+            parse_json(&self.send(self.client.post(&account.token_url).form(&form), "the token service").await?)?;
         let token = string_field(&exchange_response, "access_token")?;
         let Some(url) = &account.service_account_impersonation_url else {
             return Ok((token, exchange_response["expires_in"].as_u64().unwrap_or(LIFETIME_SECONDS)));
         };
         let body = json!({"scope": [SCOPE], "lifetime": format!("{LIFETIME_SECONDS}s")}).to_string();
         let request = self.client.post(url).bearer_auth(token).header("content-type", "application/json").body(body);
-        let impersonation_response = parse_json(&send(request, "service account impersonation").await?)?;
+        let impersonation_response = parse_json(&self.send(request, "service account impersonation").await?)?;
         Ok((string_field(&impersonation_response, "accessToken")?, LIFETIME_SECONDS))
     }
-}
 
-/// Sends a request and returns the body of a successful response.
-async fn send(request: RequestBuilder, service: &str) -> Result<String, String> {
-    let to_message = |error: reqwest::Error| format!("the request to {service} failed: {error}");
-    let response = request.send().await.map_err(to_message)?;
-    let status = response.status();
-    let body = response.text().await.map_err(to_message)?;
-    if status.is_success() { Ok(body) } else { Err(format!("{service} returned {status}: {body}")) }
+    /// Sends a request and returns the body of a successful response.
+    async fn send(&self, request: RequestBuilder, service: &str) -> Result<String, String> {
+        let failed = |error: &dyn fmt::Display| format!("the request to {service} failed: {error}");
+        let built = request.build().map_err(|e| failed(&e))?;
+        let content = built.body().and_then(reqwest::Body::as_bytes).unwrap_or_default();
+        let mut request = HttpRequest::new(content.to_vec().into());
+        *request.method_mut() = built.method().clone();
+        *request.uri_mut() = built.url().as_str().parse().map_err(|e| failed(&e))?;
+        *request.headers_mut() = built.headers().clone();
+
+        let response = self.sender.execute(request).await.map_err(|e| failed(&e))?;
+        let status = response.status();
+        let body = response.into_body().bytes().await.map_err(|e| failed(&e))?;
+        let body = String::from_utf8_lossy(&body).into_owned();
+        if status.is_success() { Ok(body) } else { Err(format!("{service} returned {status}: {body}")) }
+    }
 }
 
 fn parse_json(text: &str) -> Result<Value, String> {

@@ -45,7 +45,7 @@ fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>
         (None, _) => None,
     };
     builder = match (key_file, settings.credentials) {
-        (Some(file), _) => match FederatedCredentials::from_file(&file)? {
+        (Some(file), _) => match FederatedCredentials::from_file(&file, connector)? {
             Some(federated) => builder.with_credentials(Arc::new(federated)),
             None => builder.with_application_credentials(file),
         },

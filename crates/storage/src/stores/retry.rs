@@ -48,7 +48,7 @@ const MAX_BUFFERED_BYTES: u64 = 1 << 20;
 const MAX_CONTINUATIONS: usize = 10;
 
 /// Returns the policy of `object_store`, which sees no failed request that may be repeated. It only continues a broken
-/// download at its offset, and sends a request again if S3 reports an error in the body of a successful response.
+/// download at its offset.
 pub(super) fn continuation_config() -> RetryConfig {
     let backoff = BackoffConfig { init_backoff: INITIAL_DELAY, max_backoff: MAX_DELAY, base: 4.0 };
     RetryConfig { backoff, max_retries: MAX_CONTINUATIONS, retry_timeout: Duration::MAX }
@@ -121,7 +121,7 @@ impl RetryingClient {
         let (head, body) = response.into_parts();
         let body = body.bytes().await?;
         let status = head.status;
-        if status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) {
+        if is_busy(request, status, &body) {
             let kind = if status == StatusCode::NOT_IMPLEMENTED { HttpErrorKind::Unknown } else { HttpErrorKind::Request };
             return Err(HttpError::new(kind, ServerBusyError { status, body: String::from_utf8_lossy(&body).into_owned() }));
         }
@@ -178,6 +178,15 @@ fn is_large_download(request: &HttpRequest, response: &HttpResponse) -> bool {
         && response.status().is_success()
         && !is_listing
         && length.is_none_or(|length| length > MAX_BUFFERED_BYTES)
+}
+
+/// Returns whether a response asks for the request to be repeated.
+fn is_busy(request: &HttpRequest, status: StatusCode, body: &[u8]) -> bool {
+    // S3 reports a stalled upload with 400, and a failed deletion or completion with 200.
+    const TRANSIENT_CODES: [&str; 3] = ["<Code>RequestTimeout</Code>", "<Code>InternalError</Code>", "<Code>SlowDown</Code>"];
+    status.is_server_error()
+        || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
+        || (request.method() != Method::GET && TRANSIENT_CODES.iter().any(|code| String::from_utf8_lossy(body).contains(code)))
 }
 
 /// Returns whether the network or the server has failed, as opposed to an invalid request or a forbidden redirect.
