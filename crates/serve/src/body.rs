@@ -158,7 +158,19 @@ pub fn from_csv(bytes: &[u8]) -> Result<RequestRows, HttpError> {
     let names = reader.headers().map_err(invalid)?.iter().map(|name| name.trim().to_owned()).collect();
     let mut document = JsonDocument::default();
     let mut push_field = |field: &str| if field.is_empty() { JsonPosition::NULL } else { document.push_text(field) };
-    let rows = reader.records().map(|row| Ok(row.map_err(invalid)?.iter().map(&mut push_field).collect::<Vec<_>>().into_iter()));
+    let mut record = csv::StringRecord::new();
+    let rows = std::iter::from_fn(|| {
+        loop {
+            match reader.read_record(&mut record) {
+                Ok(has_record) => {
+                    return has_record.then(|| Ok(record.iter().map(&mut push_field).collect::<Vec<_>>().into_iter()));
+                }
+                // As in files, a blank line among records of several fields is skipped.
+                Err(_) if record.len() == 1 && !record[0].is_empty() && record[0].trim_matches([' ', '\t']).is_empty() => {}
+                Err(error) => return Some(Err(invalid(error))),
+            }
+        }
+    });
     let columns = from_rows(names, rows)?;
     Ok(RequestRows::Csv(document, columns, delimiter))
 }
@@ -166,6 +178,12 @@ pub fn from_csv(bytes: &[u8]) -> Result<RequestRows, HttpError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_blank_line_of_csv_is_skipped_but_a_short_record_is_not() {
+        assert!(from_csv(b"a,b\n1,2\n  \n3,4\n").is_ok());
+        assert!(from_csv(b"a,b\n1,2\n3\n").is_err());
+    }
 
     #[test]
     fn python_nan_and_infinity_are_parsed_outside_strings() {
