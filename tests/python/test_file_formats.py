@@ -376,6 +376,10 @@ class ColumnsOfJobs(FormatCase):
         result = self.run_job({"features": "odd.parquet"}, {"key": "id", "ignore": "y*"})
         self.assertIn("`y_raw`", str(result["warnings"]))
         np.testing.assert_allclose(self.predict("--table features=odd.parquet"), np.sort(self.ROWS.y), atol=1e-4)
+        elapsed = "SELECT x, y, to_timestamp(id) - to_timestamp(0) AS elapsed FROM t"
+        self.assertIn(
+            "`elapsed`", str(self.run_job({"t": "odd.parquet"}, {"ignore": "elapsed"}, prepare=elapsed)["warnings"])
+        )
         self.write(
             "typo", tables={"t": "odd.parquet"}, columns={"target": "y", "ignore": ["y_*", "z*"]}, train=self.LINEAR
         )

@@ -3,6 +3,7 @@
 //! A JSON field that is an object in some records and null in the others has no column of its own. Earlier releases gave it
 //! an empty one, which jobs had to remove. Such a job keeps working, because a table keeps the column if the job names it.
 
+use arrow::datatypes::{DataType, FieldRef};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
@@ -21,16 +22,20 @@ pub(super) fn blank_unreadable(job: &Job, query: &PlannedQuery, tables: &[(Strin
     if job.columns.ignore.is_empty() || job.write.ordered {
         return None;
     }
-    // The planner gives such a column the null type.
-    let is_unreadable = |name: &str| {
+    let is_opaque = |name: &String| {
         tables
             .iter()
             .flat_map(|(_, table)| &table.columns)
-            .any(|column| column.name == name && types::parse(&column.kind).is_none())
+            .any(|column| column.name == *name && types::parse(&column.kind).is_none())
+    };
+    let is_unsupported = |field: &&FieldRef| match field.data_type() {
+        // The planner gives this type to a table's column that cannot be read.
+        DataType::Null => is_opaque(field.name()),
+        computed => types::prepared_type(computed).is_none(),
     };
     let schema = bundles::flat_schema(query.plan.schema().as_arrow());
-    let untyped = schema.fields().iter().filter(|field| field.data_type().is_null()).map(|field| field.name().as_str());
-    let names: Vec<&str> = untyped.filter(|name| job.columns.ignores(name) && is_unreadable(name)).collect();
+    let ignored = schema.fields().iter().filter(|field| job.columns.ignores(field.name()));
+    let names: Vec<&str> = ignored.filter(is_unsupported).map(|field| field.name().as_str()).collect();
     if names.is_empty() {
         return None;
     }
