@@ -45,7 +45,7 @@ from ._settings import get_settings
 from ._syntax import Node, enclose, split_at_words
 from ._text import quote, split_name, string
 from ._types import type_sql
-from ._writing import has_path, label_commit, report_local_times
+from ._writing import has_path, label_commit
 
 _TIME_TYPES = ("date", "timestamp", "timestamp_ntz")
 
@@ -130,8 +130,6 @@ def save_table(context: Context, frame: Frame, node: proto.WriteOperation, mode:
     else:
         if condition:
             _check_new_rows(context, frame, condition)
-        if is_delta:
-            report_local_times(context.engine, frame)
         types = zip(frame.columns, context.engine.types(frame), strict=True)
         untyped = (column.name for column, kind in types if kind == NullType())
         frame = frame.with_columns(*(Column(name, "CAST(NULL AS string)") for name in untyped))
