@@ -89,7 +89,7 @@ fn decode_csv(chunks: Vec<Bytes>, options: &CsvOptions) -> Rows {
 fn assert_rows_at_each_cut(format: TableFormat, text: &str, expected: Result<&Rows, &str>) {
     for cut in 0..=text.len() {
         let (first, rest) = text.as_bytes().split_at(cut);
-        let input = Box::new(Cursor::new(first.to_vec()).chain(Cursor::new(rest.to_vec())));
+        let input = Box::new(Read::chain(Cursor::new(first.to_vec()), Cursor::new(rest.to_vec())));
         let batches = file_format(format).as_row_format().unwrap().read_batches(input, None).unwrap();
         let rows = batches.collect::<Result<Vec<_>, _>>().map(|batches| list_rows(&batches));
         assert_eq!(rows.as_ref().map_err(String::as_str), expected, "cut at {cut} of {text}");
