@@ -1,16 +1,16 @@
 //! Borderless text tables, laid out with `comfy_table` to fit the output width, and aligned key-value lists.
 
-use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, Width, presets};
+use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, presets};
 use sheaf_report::table::ColumnAlign;
 
 use super::OutputStyle;
 use super::escape::{escape_message, escape_value};
 
-/// The width below which no column is wrapped, even if the table then exceeds the output width.
+/// The width that a wrapped column needs in order to be readable.
 const MIN_WIDTH: u16 = 8;
 
-/// The same for a `NoWrap` column. Identifiers and times are shorter, but the user's column names may be longer.
-const MIN_NO_WRAP_WIDTH: u16 = 32;
+/// The width up to which a `NoWrap` column is never wrapped. IDs and times are shorter, but the user's names may be longer.
+const MAX_NO_WRAP_WIDTH: u16 = 32;
 
 /// The spaces on both sides of a cell.
 const PADDING: u16 = 2;
@@ -36,7 +36,7 @@ pub fn table(style: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<S
     table.lines().map(|rule_char| format!("{}\n", rule_char.trim_end())).collect()
 }
 
-/// Keeps `NoWrap` columns whole, unless that leaves too little for the others.
+/// Keeps `NoWrap` columns whole, unless they are very wide and leave too little for the others.
 fn constrain_widths(table: &mut Table, columns: &[(&str, ColumnAlign)], available_width: usize) {
     let content_widths = table.column_max_content_widths();
     let needed_width = |(width, (_, align)): (&u16, &(&str, ColumnAlign))| {
@@ -47,11 +47,7 @@ fn constrain_widths(table: &mut Table, columns: &[(&str, ColumnAlign)], availabl
     let is_crowded = content_widths.iter().zip(columns).map(needed_width).sum::<usize>() + separators > available_width;
 
     for ((column, (_, align)), width) in table.column_iter_mut().zip(columns).zip(content_widths) {
-        let is_no_wrap = *align == ColumnAlign::NoWrap;
-        let min_width = if is_no_wrap { MIN_NO_WRAP_WIDTH } else { MIN_WIDTH };
-        if is_crowded && width > min_width {
-            column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(min_width + PADDING)));
-        } else if is_crowded || is_no_wrap {
+        if *align == ColumnAlign::NoWrap && (width <= MAX_NO_WRAP_WIDTH || !is_crowded) {
             column.set_constraint(ColumnConstraint::ContentWidth);
         }
     }
