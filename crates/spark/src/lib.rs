@@ -17,6 +17,7 @@ mod java_time;
 mod json;
 mod lambdas;
 mod lists;
+pub mod min_max_total_order;
 pub mod operators;
 pub mod polymorphic;
 pub mod registry;

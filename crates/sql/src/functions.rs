@@ -18,7 +18,6 @@ mod history;
 pub(crate) mod hypothesis_tests;
 pub(crate) mod interval_length;
 pub(crate) mod interval_product;
-pub mod min_max_total_order;
 pub(crate) mod normalize_floats;
 pub(crate) mod scalar_subquery;
 mod similarity;
@@ -36,6 +35,7 @@ use datafusion::logical_expr::{
 };
 use sheaf_formats::types;
 use sheaf_spark::MathFunc;
+pub use sheaf_spark::min_max_total_order;
 use sheaf_spark::polymorphic::default_dialect_functions;
 
 pub(crate) use aggregates::aggregates;

@@ -62,7 +62,7 @@ SELECT INTERVAL '30 hours' > INTERVAL '1 day';
 -- case: grouped_max_with_nan
 -- Grouped `min` and `max` keep or drop NaN depending on the order of the rows.
 -- Upstream: apache/datafusion#24432
--- workaround: crates/sql/src/functions/min_max_total_order.rs
+-- workaround: crates/spark/src/min_max_total_order.rs
 -- actual: 1, 1.0; 2, NaN
 -- correct: 1, NaN; 2, NaN
 SELECT g, max(CAST(v AS DOUBLE)) FROM (VALUES (1, 'NaN'), (1, '1'), (2, '1'), (2, 'NaN')) AS t (g, v) GROUP BY g;

@@ -14,7 +14,7 @@ use datafusion::logical_expr::Accumulator;
 
 /// Returns the order in which `min` and `max` compare values. A null is the smallest value within a struct, as in Spark, and
 /// the greatest within a list, as in PostgreSQL. The outermost type decides.
-pub(crate) fn comparison_field(data_type: &DataType) -> SortField {
+pub fn comparison_field(data_type: &DataType) -> SortField {
     let options = SortOptions { descending: false, nulls_first: matches!(data_type, DataType::Struct(_)) };
     SortField::new_with_options(data_type.clone(), options)
 }

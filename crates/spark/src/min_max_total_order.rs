@@ -3,7 +3,7 @@
 //! NaN is greater than every other value, and `-0.0` is less than `0.0`. DataFusion's grouped accumulators treat NaN as
 //! incomparable, so their result depends on row order. Other scalar types are delegated to DataFusion.
 
-pub(crate) mod nested;
+pub mod nested;
 
 use std::sync::{Arc, LazyLock};
 
@@ -149,13 +149,13 @@ impl FloatKeyCodec {
 
 /// Converts a float to an integer key that sorts in IEEE 754 total order.
 #[inline]
-pub(crate) fn to_sort_key(x: f64) -> i64 {
+pub fn to_sort_key(x: f64) -> i64 {
     flip64(x.to_bits() as i64)
 }
 
 /// Converts a key from [`to_sort_key`] back to the float.
 #[inline]
-pub(crate) fn from_sort_key(key: i64) -> f64 {
+pub fn from_sort_key(key: i64) -> f64 {
     f64::from_bits(flip64(key) as u64)
 }
 
