@@ -49,8 +49,8 @@ QUERIES = [
 ]
 
 # For each higher-order function, a number that it computes from the list `a` or the map `m`, and DuckDB's equivalent.
-# `x`, `y` and `z` are the names of variables, and `t` is a term within the lambda. It occurs once, because the optimizer
-# does not inline a column that is read twice.
+# `x`, `y` and `z` are the names of variables, and `t` is a term within the lambda. It occurs once, because the
+# optimizer does not inline a column that is read twice.
 HIGHER_ORDER = [
     ("array_max(transform({a}, {x} -> {x} * 2 + {t}))", "list_max([{x} * 2 + {t} for {x} in {a}])"),
     ("size(filter({a}, {x} -> ({x} + {t}) % 3 > 0))", "len(list_filter({a}, lambda {x}: ({x} + {t}) % 3 > 0))"),

@@ -35,6 +35,7 @@ use sheaf_requests::job_request::pin_now;
 use sheaf_sql::execution_context::ExecutionContext;
 use sheaf_statistics::row_sketch::RowSketch;
 use sheaf_storage::error::DataError;
+use sheaf_table_spec::column_names::respell;
 use sheaf_table_spec::table_version::split_flag_name;
 use sheaf_table_spec::{ColumnRoles, LabelUse};
 
@@ -150,7 +151,7 @@ struct PreparedRows {
 impl ComparisonRequest {
     /// Prepares the rows, scores them with each model, and compares the results.
     pub async fn run(self, context: &InspectionContext<'_>) -> Result<InspectionReport, CommandError> {
-        let (args, jobs, execution) = (self.options, self.jobs, &context.execution);
+        let (mut args, jobs, execution) = (self.options, self.jobs, &context.execution);
         let (store, scratch) = context.store_and_scratch.ok_or_else(|| ExecutionError::internal("a comparison needs a store"))?;
         let (registry, mut models) = (ModelRegistry::new(execution.stores.clone(), store), Vec::new());
         for ((pinned_reference, table_index), reference) in self.models.into_iter().zip(&args.models) {
@@ -179,6 +180,11 @@ impl ComparisonRequest {
             let table_models: Vec<&ComparedModel> = models.iter().filter(|model| model.table_index == i).collect();
             configure_scoring_input(&args, &mut job, &table_models);
             tables.push(prepare_rows(job, execution, &scratch.join(i.to_string())).await?);
+        }
+        let schemas: Vec<_> = tables.iter().map(|rows| rows.dataset.schema()).collect();
+        for name in args.keep.iter_mut().chain(&mut args.target) {
+            let columns = schemas.iter().flat_map(|schema| schema.fields()).map(|field| field.name().as_str());
+            respell(name, columns, "compare").map_err(ExecutionError::from)?;
         }
         let primary = models.iter().find(|model| model.record.imported.is_none()).unwrap_or(&models[0]);
         let primary_target = primary.artifact.pipeline.target.clone();

@@ -18,6 +18,7 @@ use sheaf_requests::job_request::pin_now;
 use sheaf_sql::sql::select_all_sql;
 use sheaf_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
 use sheaf_storage::stores::is_remote;
+use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec, quote_identifier, quote_literal};
 
 use super::preview::is_job_file;
@@ -109,6 +110,8 @@ async fn exclude_unsupported_columns(job: &mut Job, context: &InspectionContext<
 
 /// Returns the most frequent values of `group_column`, each with the SQL predicate that selects its rows.
 fn group_predicates(data_profile: &DataProfileReport, group_column: &str) -> Result<Vec<(String, String)>, CommandError> {
+    let names = data_profile.columns.iter().map(|column| column.name.as_str());
+    let group_column = match_column(group_column, names, "--by").map_err(ExecutionError::from)?.unwrap_or(group_column);
     let Some(column) = data_profile.columns.iter().find(|column| column.name == group_column) else {
         let hint =
             suggest_name(group_column, data_profile.columns.iter().map(|column| column.name.as_str()), "available columns:");
@@ -160,7 +163,11 @@ pub(super) async fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathB
         format: args.csv.implies_csv(&named_paths.1).then_some(FileFormat::Csv),
         ..sql_catalog::table_from_flag(named_paths, &args.csv)
     };
-    let tables: Vec<TableSpec> = setup::absolute_tables(&named_paths)?.into_iter().map(to_table).collect();
+    let mut tables: Vec<TableSpec> = setup::absolute_tables(&named_paths)?.into_iter().map(to_table).collect();
+    if is_query {
+        let declared: Vec<String> = tables.iter().map(|table| table.name.clone()).collect();
+        tables.extend(sql_catalog::list_path_tables(&args.source, &declared, &args.csv)?);
+    }
     let roots = tables
         .iter()
         .filter_map(|table| implicit_root(&table.path).filter(|root| is_remote(&table.path) || root.is_dir()))

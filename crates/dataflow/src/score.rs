@@ -19,6 +19,7 @@ use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_statistics::drift::DriftSpec;
+use sheaf_table_spec::column_names::match_column;
 
 use crate::encoding::{EncodingSpec, ModelPredictor};
 use crate::features::{FeatureType, FitError};
@@ -202,7 +203,8 @@ impl CompiledScorer {
 pub(crate) fn output_column_index(prepared: &SchemaRef, name: &str) -> Result<usize, FitError> {
     prepared.column_with_name(name).map(|(index, _)| index).ok_or_else(|| {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
-        let hint = suggest_name(name, names, "available columns:");
+        let ambiguity = match_column(name, names.clone(), "").err().map(|error| error.message);
+        let hint = ambiguity.unwrap_or_else(|| suggest_name(name, names, "available columns:"));
         FitError::Data(format!("output column `{name}` not found; {hint}"))
     })
 }

@@ -23,6 +23,7 @@ use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::score::ScorerSpec;
 use sheaf_requests::job_request::PredictRequest;
+use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::forecast::ExampleSelection;
 
 /// Returns the scorer for a prediction request: the artifact's pipeline and model, with the requested output columns.
@@ -47,6 +48,12 @@ pub fn scored_output(
 ) -> OutputRows {
     let selection = request.job.forecast.as_ref().map(|forecast| &forecast.examples.selection);
     let checks_forecast_range = selection == Some(&ExampleSelection::Future);
-    let scorer = ScorerSpec { checks_forecast_range, ..build_scorer(artifact, request) };
+    let mut scorer = ScorerSpec { checks_forecast_range, ..build_scorer(artifact, request) };
+    // Compiling the scorer reports a name that matches no column, or several.
+    for name in &mut scorer.keep {
+        if let Ok(Some(column)) = match_column(name, prepared_schema.fields().iter().map(|field| field.name().as_str()), "") {
+            column.clone_into(name);
+        }
+    }
     OutputRows::Scores(Box::new(scorer.with_monitoring(monitor.map(|monitor| monitor.drift_spec.clone()), prepared_schema)))
 }

@@ -29,10 +29,15 @@ pub fn respell_columns<'a>(
     now_ns: i64,
 ) -> BoxFuture<'a, Result<(), DataError>> {
     Box::pin(async move {
-        for table in job.tables.iter_mut().filter(|table| table.sql.is_none() && !table.schema.is_empty()) {
-            let undeclared = TableSpec { schema: Default::default(), ..table.clone() };
+        for table in
+            job.tables.iter_mut().filter(|table| table.sql.is_none() && (!table.schema.is_empty() || table.time.is_some()))
+        {
+            let undeclared = TableSpec { schema: Default::default(), time: None, ..table.clone() };
             let probe = Job { tables: vec![undeclared], params: job.params.clone(), ..Job::named("columns") };
             let Some(schema) = plan_schema(&probe, execution, now_ns).await? else { continue };
+            if let Some(time) = &mut table.time {
+                respell(time, list_names(&schema), &format!("tables.{}.time", table.name))?;
+            }
             for (mut name, kind) in table.schema.clone() {
                 let written = name.clone();
                 respell(&mut name, list_names(&schema), &format!("tables.{}.schema", table.name))?;

@@ -47,6 +47,7 @@ pub fn is_same_name(dialect: SqlDialect, left: &str, right: &str) -> bool {
 pub fn find_references(sql: &SqlQuery) -> Vec<TableReference> {
     let tokens = SqlTokens::new(sql);
     let is_any = |index: usize, words: &[&str]| words.iter().any(|word| tokens.matches(index, word));
+    let reads_path = |index: usize| tokens.matches(index, "from") && tokens.kind(index + 1) == Some(TokenKind::Text);
     let mut outer: Vec<BracketScope> = Vec::new();
     let mut scope = BracketScope { end: tokens.count(), is_query: true, ..BracketScope::default() };
     let mut references = Vec::new();
@@ -66,7 +67,7 @@ pub fn find_references(sql: &SqlQuery) -> Vec<TableReference> {
             references.extend(read_reference(&tokens, index).filter(|reference| {
                 !ctes.any(|(name, start)| *start <= index && is_same_name(tokens.dialect, name, &reference.name))
             }));
-        } else if is_any(previous, &[".", "as"]) && !is_any(index, &["select", "with"]) {
+        } else if is_any(previous, &[".", "as"]) && !is_any(index, &["select", "with"]) && !reads_path(index) {
             // A field or an alias may be spelled like a keyword.
         } else if is_any(previous, &["with", "recursive", ","])
             && let Some(end) = find_cte_end(&tokens, index)

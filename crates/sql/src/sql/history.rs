@@ -13,7 +13,8 @@ use sheaf_errors::JobError;
 use sheaf_formats::parquet_file::ParquetFile;
 use sheaf_formats::table::{OpenTable, TableFileStats};
 use sheaf_formats::types;
-use sheaf_table_spec::column_names::match_column;
+use sheaf_table_spec::column_names::{match_column, respell};
+use sheaf_table_spec::history::SECTION;
 use sheaf_table_spec::{SqlQuery, TableSpec};
 
 use super::catalog::QueryScope;
@@ -21,8 +22,18 @@ use super::catalog::QueryScope;
 /// Returns the SQL to plan for a view, and any warnings. Other views keep their SQL.
 pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
     let Some(spec) = sql.point_in_time()? else { return Ok((Cow::Borrowed(sql.text()), Vec::new())) };
+    let find_schema = |table: &str| scope.table_schemas.iter().find(|(name, _)| name == table).map(|(_, schema)| schema);
+
+    // The generated SQL also defines the times and keys as aliases, which would add columns in another case.
+    let mut spec = spec.clone();
+    for table in std::iter::once(&mut spec.rows).chain(spec.sources.iter_mut().map(|source| &mut source.table)) {
+        let Some(schema) = find_schema(&table.name).filter(|_| !scope.has_exact_names) else { continue };
+        for name in table.entity_keys.iter_mut().chain([&mut table.time]) {
+            respell(name, schema.fields().iter().map(|field| field.name().as_str()), SECTION)?;
+        }
+    }
     let specialized_view = spec.to_sql(&|table, column| {
-        let (_, schema) = scope.table_schemas.iter().find(|(name, _)| name == table)?;
+        let schema = find_schema(table)?;
         let column = match_column(column, schema.fields().iter().map(|field| field.name().as_str()), "").ok()??;
         Some(schema.field_with_name(column).ok()?.data_type().clone())
     })?;
