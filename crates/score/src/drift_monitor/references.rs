@@ -7,6 +7,7 @@ use sheaf_dataflow::artifact::ModelArtifact;
 use sheaf_dataflow::features::FeatureOp;
 use sheaf_job::forecast::{COLUMN_PREFIX, ForecastSpec};
 use sheaf_job::{MonitorSpec, MonitorThreshold};
+use sheaf_model_spec::task::PredictionTask;
 use sheaf_registry::models::ModelRecord;
 use sheaf_registry::profile::TrainingProfile;
 use sheaf_statistics::drift::{DriftComparison, DriftMetric, DriftReference, DriftSpec};
@@ -90,8 +91,8 @@ fn is_monitored_in_forecast(forecast: &ForecastSpec, name: &String, profile: &Tr
 
 /// Returns whether the predictions for the training rows may be distributed differently from those for new rows.
 fn may_memorize(record: &ModelRecord, artifact: &ModelArtifact) -> bool {
-    // Frequent patterns and graph clusters are not fitted to single rows, and have no other inputs to monitor.
-    if !artifact.model.task().has_metrics() {
+    // These models are not fitted to single rows, and only their predictions show drift.
+    if matches!(artifact.model.task(), PredictionTask::Topics | PredictionTask::Patterns | PredictionTask::GraphCluster) {
         return false;
     }
     let rows = record.result.row_count("train").unwrap_or_default();
