@@ -15,7 +15,7 @@ mod cases;
 mod cluster;
 mod fingerprints;
 mod integer_program;
-pub(crate) mod recommenders;
+mod recommenders;
 mod rows;
 mod special_inputs;
 mod user_modules;
@@ -30,6 +30,7 @@ use sheaf_numeric::simd::SimdLevel;
 
 use cases::{ConformanceCase, each_case, each_spec, is_linear, schema, shards, shards_of, statistics, task_of};
 use cluster::{FaultInjection, record, resume_from, run_cluster};
+pub(crate) use recommenders::MemoryBlobStore;
 
 /// Asserts that a cluster gives the result of a plain loop, with each of the named sets of faults.
 fn assert_same_result(case: &ConformanceCase, size: usize, runs: &[(&str, FaultInjection)]) {

@@ -19,7 +19,7 @@ use sheaf_learn_core::program::{DistributedProgram, ProgramSpec, ProgramState, r
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_model_spec::task::PredictionTask;
 
-use crate::conformance::recommenders::MemoryBlobStore;
+use crate::conformance::MemoryBlobStore;
 
 fn schema(names: &[&str]) -> EncodedSchema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
