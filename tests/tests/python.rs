@@ -123,11 +123,6 @@ fn serving_works_with_third_party_clients() {
 }
 
 #[test]
-fn stage_metrics_match_the_sizes_of_files_and_rows() {
-    passes("test_stage_metrics");
-}
-
-#[test]
 fn rows_are_exchanged_in_memory_or_written_once() {
     passes("test_exchange");
 }
@@ -135,11 +130,6 @@ fn rows_are_exchanged_in_memory_or_written_once() {
 #[test]
 fn drift_metrics_match_scipy() {
     passes("test_monitoring");
-}
-
-#[test]
-fn commands_and_the_package_work_against_a_remote_cluster() {
-    passes("test_remote");
 }
 
 #[test]
@@ -215,16 +205,6 @@ fn decisions_slices_and_intervals_match_scikit_learn_fairlearn_and_scipy() {
 #[test]
 fn prediction_intervals_cover_known_noise() {
     passes("test_prediction_intervals");
-}
-
-#[test]
-fn alerts_reach_a_webhook_in_each_format() {
-    passes("test_alerts");
-}
-
-#[test]
-fn cloud_credentials_are_found() {
-    passes("test_credentials");
 }
 
 #[test]
@@ -601,11 +581,6 @@ fn similarity_joins_find_close_pairs() {
 }
 
 #[test]
-fn jobs_survive_broken_requests_full_disks_and_slow_triggers() {
-    passes("test_cluster_faults");
-}
-
-#[test]
 fn the_default_monitor_is_silent_on_held_out_rows() {
     passes("test_default_monitor");
 }
@@ -621,11 +596,6 @@ fn paths_and_names_in_another_case() {
 }
 
 #[test]
-fn python_code_on_a_standing_cluster() {
-    passes("test_python_cluster");
-}
-
-#[test]
 fn python_functions_in_jobs() {
     passes("test_user_code");
 }
@@ -638,11 +608,6 @@ fn python_subprocess_protocol() {
 #[test]
 fn notebooks_ship_functions_and_classes() {
     passes("test_user_code_notebooks");
-}
-
-#[test]
-fn code_is_shipped_with_jobs_and_models() {
-    passes("test_shipped_code");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The Python test modules of the default tier for `sheaf cluster up`, the providers and the autoscaler.
+//! The Python test modules of the default tier for running a cluster: `sheaf cluster up`, the providers, the autoscaler,
+//! remote access, credentials, metrics and faults.
 
 use sheaf_tests::python::cloud_python;
 
@@ -37,4 +38,39 @@ fn provider_kubernetes_launches_a_worker() {
 #[test]
 fn only_dead_or_own_files_are_deleted() {
     passes("test_deletion");
+}
+
+#[test]
+fn stage_metrics_match_the_sizes_of_files_and_rows() {
+    passes("test_stage_metrics");
+}
+
+#[test]
+fn commands_and_the_package_work_against_a_remote_cluster() {
+    passes("test_remote");
+}
+
+#[test]
+fn alerts_reach_a_webhook_in_each_format() {
+    passes("test_alerts");
+}
+
+#[test]
+fn cloud_credentials_are_found() {
+    passes("test_credentials");
+}
+
+#[test]
+fn jobs_survive_broken_requests_full_disks_and_slow_triggers() {
+    passes("test_cluster_faults");
+}
+
+#[test]
+fn python_code_on_a_standing_cluster() {
+    passes("test_python_cluster");
+}
+
+#[test]
+fn code_is_shipped_with_jobs_and_models() {
+    passes("test_shipped_code");
 }
