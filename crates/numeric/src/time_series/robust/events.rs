@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use super::moments::{mean, ratio, square};
 use super::neighbors::{LocalDeviations, Neighborhood};
-use super::observations::SeriesObservations;
+use super::observations::{EventCalendar, SeriesObservations};
 use super::peaks::find_peaks;
 
 /// An event is rare up to this many occurrences. With more, the first one is a small part of the learner's examples.
@@ -25,21 +25,6 @@ const MIN_SPIKE_PROMINENCE: f64 = 2.0;
 const MIN_PEAK_CYCLE: usize = 12;
 /// In a cycle below this length, such as 12 months, a peak weighs enough to make the season reliable once it has recurred.
 const MIN_FINE_CYCLE: usize = 48;
-
-/// What is known in advance about each period of a series, besides its covariates.
-#[derive(Default)]
-pub struct EventCalendar {
-    /// A code for the holidays in or next to each period, or 0. It may be empty.
-    pub holidays: Vec<f64>,
-    /// A code for the value of each known column that is not a number.
-    pub labels: Vec<Vec<f64>>,
-    /// The day of the year of each period, if they are days. A fixed date drifts through a season of 52 weeks.
-    pub dates: Vec<usize>,
-    /// The length of the season in which peaks recur, or 1.
-    pub cycle: usize,
-    /// The ascending periods in which many series had a peak or a dip.
-    pub shared_peaks: Vec<usize>,
-}
 
 /// What a series has shown of one kind of event.
 #[derive(Default)]

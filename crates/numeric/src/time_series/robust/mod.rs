@@ -15,6 +15,6 @@ mod peaks;
 mod season;
 mod spikes;
 
-pub use events::EventCalendar;
+pub use observations::EventCalendar;
 pub use origin::{EXTRA_FEATURE_NAMES, RobustFeatures, RobustHistory, RobustOrigin, round_ratio};
 pub use season::{DEFAULT_RELIABILITY, SeasonEvidence};

@@ -1,11 +1,24 @@
 //! The observations of a series, without gross errors such as a placeholder of 999,999.
 
-use super::events::EventCalendar;
-
 /// A value is a gross error if its magnitude exceeds the third largest one by this factor.
 const GROSS_ERROR_FACTOR: f64 = 50.0;
 /// The number of observations that are needed to tell a gross error from the launch of a product.
 const MIN_OBSERVATIONS: usize = 7;
+
+/// What is known in advance about each period of a series, besides its covariates.
+#[derive(Default)]
+pub struct EventCalendar {
+    /// A code for the holidays in or next to each period, or 0. It may be empty.
+    pub holidays: Vec<f64>,
+    /// A code for the value of each known column that is not a number.
+    pub labels: Vec<Vec<f64>>,
+    /// The day of the year of each period, if they are days. A fixed date drifts through a season of 52 weeks.
+    pub dates: Vec<usize>,
+    /// The length of the season in which peaks recur, or 1.
+    pub cycle: usize,
+    /// The ascending periods in which many series had a peak or a dip.
+    pub shared_peaks: Vec<usize>,
+}
 
 /// The values of a series so far. Periods are numbered from 0, the first observation.
 #[derive(Default)]

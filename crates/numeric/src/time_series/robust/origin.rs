@@ -4,10 +4,9 @@
 //! missing: a forecast that needs more history than there is equals the baseline.
 
 use super::decomposition::SeriesDecomposition;
-use super::events::EventCalendar;
 use super::level_shift::{LevelShift, find_level_shift};
 use super::moments::{RELATIVE_PRECISION, differences, mean, mean_magnitude, ratio, slope, square};
-use super::observations::SeriesObservations;
+use super::observations::{EventCalendar, SeriesObservations};
 use super::season::SeasonEvidence;
 use crate::time_series::features::{FEATURE_NAMES, StepFeatures};
 
