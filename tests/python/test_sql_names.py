@@ -27,6 +27,10 @@ CASE_QUERIES = [
     "SELECT id, tag FROM p, unnest(tags) AS u(Tag)",
     "SELECT id, lag(amount) OVER w, id * 2 AS Twice, twice + 1 FROM p WINDOW w AS (PARTITION BY gender ORDER BY id)",
     "SELECT id FROM p UNION SELECT id FROM o ORDER BY id DESC LIMIT 2",
+    "SELECT id, amount FROM p UNION ALL BY NAME SELECT total, id FROM o",
+    "WITH s AS (SELECT id FROM p) SELECT count(id) FROM (SELECT 99 AS id UNION BY NAME SELECT * FROM s)",
+    "SELECT * FROM (SELECT id, amount FROM p) NATURAL JOIN (SELECT id, total FROM o)",
+    "SELECT id, total FROM (SELECT id FROM p) a NATURAL FULL JOIN o NATURAL LEFT JOIN (SELECT id, gender FROM p) b",
     "WITH RECURSIVE r AS (SELECT min(id) AS N FROM p UNION ALL SELECT n + 1 FROM r WHERE n < 3) SELECT n FROM r",
     "SELECT * FROM (SELECT gender, amount, id % 2 AS Odd FROM p) PIVOT (sum(amount) FOR gender IN ('f', 'm'))",
 ]

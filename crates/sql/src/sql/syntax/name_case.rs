@@ -10,7 +10,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, ExcludeSelectItem, Expr, Ident, JoinConstraint, ObjectName, ObjectNamePart, OrderBy, OrderByKind, Query, Select,
-    SelectItem, SetExpr, Statement, TableFactor, TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
+    SelectItem, SetExpr, SetQuantifier, Statement, TableFactor, TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 use sheaf_errors::JobError;
 use sheaf_table_spec::SqlQuery;
@@ -18,9 +18,10 @@ use sheaf_table_spec::column_names::{is_same_ignoring_case, match_column, respel
 use sheaf_table_spec::sql_tokens::SqlTokens;
 
 use super::super::catalog::QueryScope;
-use super::columns::ColumnResolver;
+use super::columns::{ColumnResolver, build_select};
 use super::joins::normalize_join_types;
 use super::using::join_parts;
+use super::wildcard::to_select_item;
 use crate::walk::walk;
 
 /// Returns whether a word of `sql` differs only in case from a column, or from another word.
@@ -133,9 +134,42 @@ impl NameRespeller<'_> {
     fn visit_body(&mut self, body: &mut SetExpr) -> Result<(), JobError> {
         match body {
             SetExpr::Select(select) => self.visit_select(select, None),
-            SetExpr::SetOperation { left, right, .. } => self.visit_body(left).and_then(|()| self.visit_body(right)),
+            SetExpr::SetOperation { left, right, set_quantifier, .. } => {
+                self.visit_body(left)?;
+                self.visit_body(right)?;
+                if matches!(set_quantifier, SetQuantifier::ByName | SetQuantifier::AllByName | SetQuantifier::DistinctByName) {
+                    self.align_operand(left, right)?;
+                }
+                Ok(())
+            }
             other => self.visit(other),
         }
+    }
+
+    /// Gives the columns of a right operand the spelling of the left one's. A name that is written alike on both sides may
+    /// have got two spellings.
+    fn align_operand(&self, left: &SetExpr, right: &mut SetExpr) -> Result<(), JobError> {
+        let describe = |operand: &SetExpr| {
+            let mut subquery = build_select(Vec::new(), &[])?;
+            *subquery.body = operand.clone();
+            let relation = TableFactor::Derived { lateral: false, subquery, alias: None, sample: None };
+            let from = [TableWithJoins { relation, joins: Vec::new() }];
+            let schema = self.resolver.as_ref()?.rewritten_schema(&from)?;
+            Some((schema.fields().iter().map(|field| field.name().clone()).collect::<Vec<String>>(), from))
+        };
+        let Some(((left_names, _), (right_names, from))) = describe(left).zip(describe(right)) else { return Ok(()) };
+
+        let mut aligned = right_names.clone();
+        for name in aligned.iter_mut().filter(|name| !left_names.contains(name)) {
+            respell(name, left_names.iter().filter(|name| !right_names.contains(name)).map(String::as_str), self.path)?;
+        }
+        if aligned != right_names {
+            let columns = right_names.into_iter().map(|name| Expr::Identifier(Ident::with_quote('"', name)));
+            if let Some(query) = build_select(aligned.into_iter().zip(columns).map(to_select_item).collect(), &from) {
+                *right = *query.body;
+            }
+        }
+        Ok(())
     }
 
     fn visit_select(&mut self, select: &mut Select, order_by: Option<&mut OrderBy>) -> Result<(), JobError> {
@@ -191,6 +225,13 @@ impl NameRespeller<'_> {
             let middle = self.scope().columns.len();
             self.visit_table(&left, &mut join.relation)?;
             self.visit(&mut join.join_operator)?;
+            if let Some(parts) = join_parts(&mut join.join_operator).filter(|parts| *parts.constraint == JoinConstraint::Natural)
+            {
+                let (left_columns, right_columns) = self.scope().columns[start..].split_at(middle - start);
+                if let Some(names) = find_common_names(left_columns, right_columns) {
+                    *parts.constraint = JoinConstraint::Using(names);
+                }
+            }
             left[preceding.len()].joins.push(join.clone());
 
             let Some(parts) = join_parts(&mut join.join_operator) else { continue };
@@ -346,6 +387,19 @@ impl VisitorMut for NameRespeller<'_> {
         }
         ControlFlow::Continue(())
     }
+}
+
+/// Returns the keys of a natural join, if one of them has another spelling on each side.
+fn find_common_names(left: &[ScopeColumn], right: &[ScopeColumn]) -> Option<Vec<ObjectName>> {
+    let mut names: Vec<&String> = Vec::new();
+    for ScopeColumn { name, .. } in left {
+        let is_same = |other: &String| is_same_ignoring_case(name, other);
+        if right.iter().any(|column| is_same(&column.name)) && !names.iter().any(|known| is_same(known)) {
+            names.push(name);
+        }
+    }
+    let has_other_spelling = names.iter().any(|name| right.iter().all(|column| column.name != **name));
+    has_other_spelling.then(|| names.into_iter().map(|name| ObjectName::from(Ident::with_quote('"', name.as_str()))).collect())
 }
 
 /// Returns the columns that EXCEPT, EXCLUDE and REPLACE name.
