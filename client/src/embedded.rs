@@ -24,7 +24,7 @@ use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_runtime::telemetry;
 use sheaf_storage::scratch::ScratchDir;
-use sheaf_storage::stores::StoreOptions;
+use sheaf_storage::stores::{self, StoreOptions};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -278,6 +278,10 @@ impl WorkerLauncher {
         command.env(SECRET_VARIABLE, self.secret.expose());
         command.env(telemetry::FORMAT_VARIABLE, telemetry::active_format().name());
         command.env(STORES_VARIABLE, serde_json::to_string(&options.stores)?);
+        // A job of this cluster does not resume, and its stores have been reached, so a worker must not give up early.
+        if std::env::var_os(stores::DEADLINE_VARIABLE).is_none() {
+            command.env(stores::DEADLINE_VARIABLE, stores::DEFAULT_DEADLINE.as_secs().to_string());
+        }
         // Use a separate process group, so that Ctrl-C reaches only this process. It cancels the job first, then stops
         // the workers.
         command.process_group(0);

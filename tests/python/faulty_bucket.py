@@ -90,6 +90,19 @@ class FaultyServer(ThreadingHTTPServer):
         self.choose_fault = lambda request: None
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
+    def refuse_connections(self, seconds):
+        """Stops listening, and starts again on the same port after some time. Open connections stay."""
+        self.shutdown()
+        self.socket.close()
+        self.socket = socket.socket()
+        self.server_bind()
+
+        def resume():
+            self.server_activate()
+            self.serve_forever()
+
+        threading.Timer(seconds, resume).start()
+
     def __exit__(self, *error):
         self.shutdown()
         super().__exit__(*error)

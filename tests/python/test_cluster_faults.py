@@ -3,6 +3,7 @@
 import collections
 import contextlib
 import json
+import os
 import random
 import subprocess
 import threading
@@ -94,6 +95,28 @@ class StoreFaults(BucketCase):
         cluster.finish(cluster.submit(self.write_job("short")))
         self.assertTrue(ends)
         self.assertNotIn("is resumed", cluster.read_log())
+
+    def test_a_local_run_outlasts_an_outage_of_thirty_seconds_in_full_tier(self):
+        outages = []
+
+        def choose_fault(request):
+            if not outages and request.path.endswith("/running.json"):
+                outages.append(time.monotonic())
+                self.server.refuse_connections(30)
+
+        self.server.choose_fault = choose_fault
+        variables = BucketCluster(self.directory, self.server).variables
+        command = [PROGRAM, "run", self.write_job("local"), "--workers=1", "--store=s3://lake/store"]
+        done = subprocess.run(command, cwd=self.directory, env=os.environ | variables, capture_output=True, text=True)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertGreater(time.monotonic() - outages[0], 30)
+
+    def test_a_configured_deadline_covers_the_first_connection_in_full_tier(self):
+        variables = BucketCluster(self.directory, self.server, SHEAF_STORE_RETRY_SECONDS="60").variables
+        self.server.refuse_connections(12)
+        command = [PROGRAM, "models", "list", "--store=s3://lake/store"]
+        done = subprocess.run(command, cwd=self.directory, env=os.environ | variables, capture_output=True, text=True)
+        self.assertEqual(done.returncode, 0, done.stderr)
 
     def test_jobs_resume_after_an_outage_that_exceeds_the_retries(self):
         self.check_resumption([["/commits/", "/models/", "partNumber=", "/_delta_log/"]], seed=1, longest=3)

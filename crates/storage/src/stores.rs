@@ -51,6 +51,7 @@ pub use location::{bucket_root, canonical_location, is_remote};
 use metadata_cache::{EncodedFooter, InputCache, MetadataCache};
 pub use object_entries::{ObjectEntry, ObjectVersion};
 use retry::RepeatFlag;
+pub use retry::{DEADLINE_VARIABLE, DEFAULT_DEADLINE};
 pub use s3::open_signed_bucket;
 pub use uploads::StagedUpload;
 

@@ -30,9 +30,9 @@ use super::idle_timeout::{IDLE_TIMEOUT, IdleTimeoutClient};
 use crate::error::StoreOutageError;
 
 /// The time for which a request is repeated after its first failure.
-const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
-/// The environment variable that replaces [`DEFAULT_DEADLINE`].
-const DEADLINE_VARIABLE: &str = "SHEAF_STORE_RETRY_SECONDS";
+pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
+/// The environment variable that replaces [`DEFAULT_DEADLINE`], also before the first connection.
+pub const DEADLINE_VARIABLE: &str = "SHEAF_STORE_RETRY_SECONDS";
 /// The deadline of a client that has never reached its server, whose address is then probably wrong.
 const FIRST_CONNECTION_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -68,19 +68,21 @@ impl RepeatFlag {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RetryingConnector {
     deadline: Duration,
+    first_deadline: Duration,
 }
 
 impl RetryingConnector {
     pub(super) fn new(environment: EnvLookup<'_>) -> Result<Self, String> {
         let invalid = |text: &str| format!("{DEADLINE_VARIABLE} is `{text}`; set it to an integer number of seconds");
         let seconds = environment(DEADLINE_VARIABLE).map(|text| text.parse().map_err(|_| invalid(&text))).transpose()?;
-        Ok(Self { deadline: seconds.map_or(DEFAULT_DEADLINE, Duration::from_secs) })
+        let deadline = seconds.map(Duration::from_secs);
+        Ok(Self { deadline: deadline.unwrap_or(DEFAULT_DEADLINE), first_deadline: deadline.unwrap_or(FIRST_CONNECTION_DEADLINE) })
     }
 
     /// Adds the timeouts and the retries to a client.
     pub(super) fn wrap(self, client: HttpClient) -> HttpClient {
         let client = IdleTimeoutClient::new(client, IDLE_TIMEOUT);
-        HttpClient::new(RetryingClient { client, deadline: self.deadline, has_reached_server: AtomicBool::new(false) })
+        HttpClient::new(RetryingClient { client, policy: self, has_reached_server: AtomicBool::new(false) })
     }
 }
 
@@ -93,7 +95,7 @@ impl HttpConnector for RetryingConnector {
 #[derive(Debug)]
 struct RetryingClient {
     client: IdleTimeoutClient,
-    deadline: Duration,
+    policy: RetryingConnector,
     has_reached_server: AtomicBool,
 }
 
@@ -144,8 +146,8 @@ impl HttpService for RetryingClient {
 
             let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
             let deadline = match self.has_reached_server.load(Ordering::Relaxed) {
-                true => self.deadline,
-                false => self.deadline.min(FIRST_CONNECTION_DEADLINE),
+                true => self.policy.deadline,
+                false => self.policy.first_deadline,
             };
             if waited >= deadline {
                 let message = format!("the store was unavailable for {} s: {cause}", waited.as_secs());
