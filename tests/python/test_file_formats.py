@@ -310,11 +310,12 @@ class ZipArchives(FormatCase):
         self.pack("train.csv.zip", {"train.csv": self.TEXT})
         self.pack("stored.zip", {"data/rows.csv": self.TEXT, **extras}, zipfile.ZIP_STORED)
         frame.to_json(self.folder / "rows.json.zip", orient="records")
+        frame.to_csv(self.folder / "plain.zip", index=False)
         with mock.patch.object(zipfile, "ZIP64_LIMIT", 10):
             self.pack("parts/wide.csv.zip", {"wide.csv": self.TEXT})
         self.pack("extracted/train.csv.zip", {"train.csv": self.TEXT})
         self.put("extracted/train.csv", self.TEXT)
-        for name in ["train.csv.zip", "stored.zip", "rows.json.zip", "parts", "extracted"]:
+        for name in ["train.csv.zip", "stored.zip", "rows.json.zip", "plain.zip", "parts", "extracted"]:
             with self.subTest(name):
                 self.assertEqual(self.query("SELECT * FROM t ORDER BY x", name)[0], frame.to_dict("records"))
 

@@ -442,7 +442,10 @@ async fn detect_in_archive(
 ) -> Result<TableFormat, DataError> {
     let archive = PinnedFile::pin(stores, location, String::new()).await?.open(stores)?;
     let name = find_data_file(&archive).await?.name;
-    format_from_extension(&format!("{name}.zip"), rules).ok_or_else(|| {
+    // This is how pandas' `to_csv("rows.zip")` names the file.
+    let has_no_extension = name.rsplit('/').next().is_some_and(|file| !file.contains('.'));
+    let format = if has_no_extension { Some(TableFormat::Csv) } else { format_from_extension(&format!("{name}.zip"), rules) };
+    format.ok_or_else(|| {
         let error =
             JobError::at(job_path, format!("{name} in the archive {location} does not have the extension of a text format"));
         error.hint("extract it first; if it is text, set the table's `format`").into()
