@@ -408,6 +408,14 @@ class Job(VersionedPickle):
     def _convert(self, name: str, frame: Any) -> pa.Table:
         """Converts the frame of a table, and records its numeric categories."""
         table = to_table(frame, f"table {name}", index=self._mentions)
+        ignored = list(_strings((self._sections.get("columns") or {}).get("ignore")))
+        for field in table.schema if "train" in self._sections or self._file is not None else ():
+            if pa.types.is_duration(field.type) and field.name not in ignored:
+                warnings.warn(
+                    f"the durations in column `{field.name}` are read as seconds, but pandas' `to_json` writes "
+                    "milliseconds; convert them with `.dt.total_seconds()` for training and scoring",
+                    stacklevel=2,
+                )
         found = {column: kind for column, kind in category_columns(table).items() if not is_text(kind)}
         for column in (column for column, kind in found.items() if pa.types.is_floating(kind)):
             # pandas stores integers as floats when some of them are missing.

@@ -41,6 +41,11 @@ class Queries(Case):
         with self.assertRaisesRegex((TypeError, ValueError), "'code' .* int, list"):
             sheaf.sql("SELECT * FROM t", t=frame.assign(code=[1, [2], 3, 4]))
 
+    def test_training_on_durations_names_their_unit(self) -> None:
+        frame = pd.DataFrame({"wait": pd.to_timedelta(range(20), "s"), "y": np.arange(20.0)})
+        with self.assertWarnsRegex(UserWarning, "`wait` are read as seconds"):
+            sheaf.Job(tables={"t": frame}, columns={"target": "y"}, train={"algorithm": "linear_regression"}).plan()
+
     def test_a_named_index_periods_and_intervals(self) -> None:
         days = pd.date_range("2025-11-20", periods=60)
         frame = pd.DataFrame({"month": days.to_period("M"), "band": pd.cut(np.arange(60) % 7, [-1, 2, 9]), "n": 1})
