@@ -212,8 +212,7 @@ class SmallFrames(unittest.TestCase):
         )
         for rows in (frame, frame.iloc[::-1], frame.iloc[:0]):
             self.assertEqual(_frames._from_small_pandas(rows), pa.Table.from_pandas(rows, preserve_index=False))
-        with self.assertRaisesRegex(pa.ArrowInvalid, "Conversion failed for column mixed"):
-            _frames.to_table(frame.assign(mixed=[1, "a"]))
+        self.assertEqual(_frames.to_table(frame.assign(mixed=[1, "a"]))["mixed"].to_pylist(), ["1", "a"])
         with self.assertRaisesRegex(TypeError, "Sparse pandas data"):
             _frames.to_table(frame.assign(sparse=pd.arrays.SparseArray([0, 1])))
 

@@ -55,6 +55,8 @@ class FleetTest(ElasticCase):
         gate = self.directory / "open"
         with self.start(WORKERS | {"min": 1, "max": 2, "idle": "10m"}) as cluster:
             cluster.wait_for_workers(1)
+            # The next leader stops an outdated launch at once if its record does not show that it has joined.
+            cluster.wait_until(lambda: "state=running" in (cluster.root / "log").read_text(), "the launch's record")
             first = cluster.list_launched()
             cluster.change_workers(setup=["until [ -e open ]; do sleep 0.1; done"])
             cluster.finish(cluster.submit("small.yaml"))
