@@ -38,5 +38,7 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
      and without a key their rows are identified by content; some comparisons of decimals with literals were wrong before, \
      and so was a CASE or UNION of integers and fractions; forecasts have new features, a calendar and rolling origins; \
      intervals follow the target transform; `torch` and `keras` shuffle shards and keep blocks whole",
-    "trees store their categorical splits compactly, and forecasts count a recurring event once",
+    "trees store large categorical splits as bitsets, and give light rows their own leaves; forecasts count a recurring event \
+     once and follow level shifts; a validation fraction precedes the test period; chained lambdas, DISTINCT with LIMIT and \
+     the partition values of some Iceberg tables were wrong before",
 ];
