@@ -57,6 +57,7 @@ class FleetTest(ElasticCase):
             cluster.wait_for_workers(1)
             # The next leader stops an outdated launch at once if its record does not show that it has joined.
             cluster.wait_until(lambda: "state=running" in (cluster.root / "log").read_text(), "the launch's record")
+            cluster.wait_until(lambda: cluster.read_autoscaler()["starting_workers"] == 0, "the commit of the record")
             first = cluster.list_launched()
             cluster.change_workers(setup=["until [ -e open ]; do sleep 0.1; done"])
             cluster.finish(cluster.submit("small.yaml"))
