@@ -114,7 +114,7 @@ impl ModelRecord {
     /// Returns whether this model can replace `other` in production.
     ///
     /// That requires the same model hash, the same settings for reading, preparing and monitoring rows, and every
-    /// export of `other`.
+    /// export of `other`. A trained model must not have an older numeric version, whose profile may lack parts.
     fn is_equivalent_to(&self, other: &ModelRecord) -> bool {
         let scoring_settings = |record: &ModelRecord| {
             let Job { mut params, mut tables, prepare, columns, monitor, functions, sql_models, .. } =
@@ -135,6 +135,7 @@ impl ModelRecord {
             (params, tables, prepare, columns, monitor, functions, sql_models, imported_column_order)
         };
         self.sha256 == other.sha256
+            && (self.numeric_version >= other.numeric_version || other.imported.is_some())
             && other.exports.keys().all(|format| self.exports.contains_key(format))
             && scoring_settings(self) == scoring_settings(other)
     }
@@ -474,6 +475,10 @@ mod tests {
         let mut with_other_query = record("a");
         with_other_query.job.prepare = Some("SELECT * FROM t WHERE x > 0".into());
         assert_eq!(registry.publish("m", with_other_query).await.unwrap().version, Some(4));
+        for job in ["7", "8"] {
+            let after_upgrade = ModelRecord { sha256: "a".into(), numeric_version: 2, ..record(job) };
+            assert_eq!(registry.publish("m", after_upgrade).await.unwrap().version, Some(5));
+        }
     }
 
     #[tokio::test]
