@@ -167,7 +167,7 @@ struct KnownValues {
     spellings: OnceLock<HashMap<String, String>>,
 }
 
-/// How a scored string relates to those of training.
+/// The relation of a scored string to those of training.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StringClass {
     Null,

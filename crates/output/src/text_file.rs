@@ -23,7 +23,7 @@ use crate::staging::StagedFile;
 use crate::target::{NOTHING_PUBLISHED, OutputTarget, check_no_table_log, denied_to_job_error, with_outcome};
 use crate::text_rows::{TextFormat, TextRowWriter};
 
-/// What the name of an output asks for.
+/// The kind of output that a name asks for.
 pub(crate) enum NamedFormat {
     /// A directory.
     Directory,

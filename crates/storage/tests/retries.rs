@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::s3_server::start_s3_server;
 
-/// What happens to every request during an outage.
+/// The fault of every request during an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Fault {
     /// The connection is reset before the request arrives.

@@ -18,7 +18,7 @@ use crate::driver::stage_runner::StageRunner;
 #[derive(Default)]
 pub(super) struct RowExclusions {
     pub sketches: Vec<Arc<RowSketch>>,
-    /// What was left out, or why the comparison may be unfair.
+    /// A note on the excluded rows, or on the reason why the comparison may be unfair.
     pub warnings: Vec<String>,
 }
 

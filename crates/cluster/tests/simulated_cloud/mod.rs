@@ -29,7 +29,7 @@ const LISTING_DELAY: Millis = Millis(20_000);
 /// The number of termination calls that run at once. The others are queued.
 const TERMINATION_SLOTS: usize = 8;
 
-/// How the cloud removes machines.
+/// The way in which the cloud removes machines.
 #[derive(Clone, Copy, PartialEq)]
 pub enum DeletionMode {
     /// A machine vanishes with its worker, or with the call.

@@ -51,7 +51,7 @@ pub struct ForecastMethod {
     pub season_reliability: [[u16; 2]; 2],
 }
 
-/// What all series together show about events.
+/// The evidence of all series together about events.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventSettings {

@@ -26,7 +26,7 @@ const MIN_PEAK_CYCLE: usize = 12;
 /// In a cycle below this length, such as 12 months, a peak weighs enough to make the season reliable once it has recurred.
 const MIN_FINE_CYCLE: usize = 48;
 
-/// What a series has shown of one kind of event.
+/// The observed effect of one kind of event on a series.
 #[derive(Default)]
 struct EventEffect {
     occurrences: usize,

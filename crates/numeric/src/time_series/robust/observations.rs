@@ -5,7 +5,7 @@ const GROSS_ERROR_FACTOR: f64 = 50.0;
 /// The number of observations that are needed to tell a gross error from the launch of a product.
 const MIN_OBSERVATIONS: usize = 7;
 
-/// What is known in advance about each period of a series, besides its covariates.
+/// The facts that are known in advance about each period of a series, besides its covariates.
 #[derive(Default)]
 pub struct EventCalendar {
     /// A code for the holidays in or next to each period, or 0. It may be empty.

@@ -68,7 +68,7 @@ pub(super) fn rewrite_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transf
     })
 }
 
-/// Scales both sides of a quotient of decimals and literals to whole numbers, which doubles hold exactly. The result is then
+/// Scales both sides of a quotient of decimals and literals to integers, which doubles hold exactly. The result is then
 /// the double that is nearest to the true quotient: `3.30 / 1.1` is 3, and not 2.9999999999999996.
 pub(super) fn rewrite_quotients(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
