@@ -85,7 +85,7 @@ for version in 1.30 1.37; do
 done
 
 step scripts
-shellcheck --external-sources ./*.sh providers/*.sh ../crates/providers/src/aws/boot*.sh \
+shellcheck --external-sources ./*.sh providers/*.sh ../crates/cluster-providers/src/aws/boot*.sh \
   vm/*.sh vm/sheaf-*-watch vm/test/*.sh vm/test/*ctl "$work"/cloud-init*.sh
 
 step prometheus

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use sheaf_storage::scratch::ScratchDir;
+use sheaf_data_storage::scratch::ScratchDir;
 
 const CONTENT_FILE: &str = "content";
 

@@ -24,10 +24,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use sheaf_cluster_runtime::memory::parse_size;
+use sheaf_cluster_runtime::telemetry::LogFormat;
 use sheaf_errors::ExitReason;
 use sheaf_numeric::number_format;
-use sheaf_runtime::memory::parse_size;
-use sheaf_runtime::telemetry::LogFormat;
 use sheaf_table_spec::duration::parse_duration as duration;
 
 pub use access::{AuditArgs, NamespaceArgs, NamespacesCommand, RolesCommand, TokensCommand, UsageArgs};
@@ -306,10 +306,10 @@ pub enum CliCommand {
     #[command(subcommand)]
     Pki(PkiCommand),
     /// Runs a preview, a data profile or a model comparison for a worker
-    #[command(name = sheaf_requests::inspection_task::INSPECTION_COMMAND, hide = true)]
+    #[command(name = sheaf_cluster_requests::inspection_task::INSPECTION_COMMAND, hide = true)]
     InspectionTask,
     /// Runs a query through a database driver for a worker
-    #[command(name = sheaf_formats::database::process::DRIVER_COMMAND, hide = true)]
+    #[command(name = sheaf_data_formats::database::process::DRIVER_COMMAND, hide = true)]
     DatabaseDriver,
     /// Parses the Spark SQL on standard input for the Python package
     #[command(hide = true)]
@@ -622,16 +622,16 @@ pub(crate) fn parse_with(
 /// Returns a parser for the demo dataset names, which clap also uses in help, completions and errors.
 fn dataset_names() -> clap::builder::PossibleValuesParser {
     let possible_value =
-        |dataset: &sheaf_demo_data::DemoDataset| clap::builder::PossibleValue::new(dataset.name).help(dataset.description);
-    sheaf_demo_data::DATASETS.iter().map(possible_value).collect::<Vec<_>>().into()
+        |dataset: &sheaf_data_demo::DemoDataset| clap::builder::PossibleValue::new(dataset.name).help(dataset.description);
+    sheaf_data_demo::DATASETS.iter().map(possible_value).collect::<Vec<_>>().into()
 }
 
 /// Returns help text that lists the default size of each dataset, followed by `examples`.
 fn help_with_dataset_sizes(examples: &str) -> String {
-    let format_line = |dataset: &sheaf_demo_data::DemoDataset| {
+    let format_line = |dataset: &sheaf_data_demo::DemoDataset| {
         format!("\n  {:<16} {:>9} {}", dataset.name, number_format::count(dataset.default_size), dataset.size_noun)
     };
-    let sizes: String = sheaf_demo_data::DATASETS.iter().map(format_line).collect();
+    let sizes: String = sheaf_data_demo::DATASETS.iter().map(format_line).collect();
     format!("Default sizes:{sizes}\n\n{examples}")
 }
 

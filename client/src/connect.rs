@@ -5,15 +5,15 @@
 
 use std::path::{Path, PathBuf};
 
+use sheaf_cluster_providers::ClusterHome;
+use sheaf_cluster_runtime::api_token::ApiToken;
+use sheaf_cluster_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, FailoverOptions, connect_to_leader};
+use sheaf_cluster_runtime::secret::ClusterSecret;
+use sheaf_cluster_runtime::tls::TlsFiles;
 use sheaf_errors::ExitReason;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
-use sheaf_providers::ClusterHome;
-use sheaf_runtime::api_token::ApiToken;
-use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, FailoverOptions, connect_to_leader};
-use sheaf_runtime::secret::ClusterSecret;
-use sheaf_runtime::tls::TlsFiles;
 use sheaf_table_spec::duration::parse_duration;
 
 use crate::cli::{ConnectArgs, CredentialArgs, TlsArgs};

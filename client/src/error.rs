@@ -1,15 +1,15 @@
 //! Command errors: a message for the user and an exit code for scripts.
 
-use sheaf_consensus::ConsensusError;
+use sheaf_cluster_consensus::ConsensusError;
+use sheaf_cluster_providers::ProviderError;
+use sheaf_cluster_runtime::admin::AdminAddressError;
+use sheaf_cluster_runtime::connect::{ConnectError, JoinError, ListenError};
+pub use sheaf_cluster_runtime::leader::is_transient;
+use sheaf_cluster_runtime::pki::PkiError;
+use sheaf_cluster_runtime::tls::TlsError;
+use sheaf_data_storage::error::DataError;
 use sheaf_errors::{ErrorCode, ExecutionError, ExecutionErrorKind, ExitReason, JobError};
-use sheaf_providers::ProviderError;
-use sheaf_registry::models::RegistryError;
-use sheaf_runtime::admin::AdminAddressError;
-use sheaf_runtime::connect::{ConnectError, JoinError, ListenError};
-pub use sheaf_runtime::leader::is_transient;
-use sheaf_runtime::pki::PkiError;
-use sheaf_runtime::tls::TlsError;
-use sheaf_storage::error::DataError;
+use sheaf_model_registry::models::RegistryError;
 use sheaf_worker::WorkerError;
 use tonic::Status;
 

@@ -11,7 +11,7 @@ use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use sheaf_output::text_rows::convert_to_utc;
+use sheaf_data_output::text_rows::convert_to_utc;
 
 pub use formulas::escape_formulas;
 pub use sink::{BrokenPipeFlag, OutputSink, write_error};

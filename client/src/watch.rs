@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use sheaf_errors::{ErrorCode, ExitReason};
+use sheaf_model_registry::job_result::JobResult;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event;
-use sheaf_registry::job_result::JobResult;
 use tonic::Status;
 
 use crate::embedded::JobClient;

@@ -11,7 +11,7 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion::prelude::{CsvReadOptions, ParquetReadOptions, SessionConfig, SessionContext};
-use sheaf_demo_data::{DATASETS, GenerateOptions, generate};
+use sheaf_data_demo::{DATASETS, GenerateOptions, generate};
 
 /// 2021-01-01, the prediction date of `diabetes-risk`, in days since the Unix epoch.
 const AS_OF: i64 = 18_628;

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use sheaf_job::Job;
-use sheaf_job::file::{JobOverrides, JobSource, read, render};
+use sheaf_job_spec::Job;
+use sheaf_job_spec::file::{JobOverrides, JobSource, read, render};
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").join(name)

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_consensus::RaftNode;
+use sheaf_cluster_consensus::RaftNode;
+use sheaf_cluster_runtime::admin::AdminEndpoints;
 use sheaf_errors::DiagnosticCode;
-use sheaf_runtime::admin::AdminEndpoints;
 use tokio::sync::{oneshot, watch};
 
 use crate::event_loop::{LoopHandle, LoopInput};
@@ -23,7 +23,7 @@ const LOOP_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct TermHandles {
     pub(crate) events: LoopHandle,
     pub(crate) query_registry: QueryRegistry,
-    pub(crate) query_scheduler: sheaf_query::QueryScheduler,
+    pub(crate) query_scheduler: sheaf_sql_distributed::QueryScheduler,
     pub(crate) schema_pool: Arc<SchemaPool>,
 }
 

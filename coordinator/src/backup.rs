@@ -6,10 +6,10 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use sheaf_cluster::id::{JobId, Term};
-use sheaf_consensus::{ConsensusError, ReplicatedMachine as _, StateExport, seed_directory};
+use sheaf_cluster_consensus::{ConsensusError, ReplicatedMachine as _, StateExport, seed_directory};
+use sheaf_cluster_scheduler::id::{JobId, Term};
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::ExecutionError;
-use sheaf_storage::json_store::JsonStore;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::replicated_state::ReplicatedJobs;
@@ -128,9 +128,9 @@ fn decode_backup(file: &[u8]) -> Result<(BackupSummary, ReplicatedJobs), BackupE
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_cluster::id::Millis;
-    use sheaf_cluster::replicated_state::{ClusterLogEntry, ReplicatedState};
-    use sheaf_consensus::{ConsensusLog, ConsensusOptions, GroupOptions};
+    use sheaf_cluster_consensus::{ConsensusLog, ConsensusOptions, GroupOptions};
+    use sheaf_cluster_scheduler::id::Millis;
+    use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, ReplicatedState};
 
     use super::*;
 

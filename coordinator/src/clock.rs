@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use sheaf_cluster::id::Millis;
+use sheaf_cluster_scheduler::id::Millis;
 
 /// Returns the leader's time in milliseconds, as written to the log. It never goes backward within a process.
 pub fn now() -> Millis {

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::id::JobId;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_data_output::OutputTarget;
+use sheaf_data_storage::gc_roots::{JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
+use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
-use sheaf_output::OutputTarget;
 use sheaf_proto::v1;
-use sheaf_storage::gc_roots::{JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
-use sheaf_storage::json_store::JsonStore;
-use sheaf_storage::stores::StoreRegistry;
 
 use crate::clock::now;
 use crate::context::CoordinatorContext;

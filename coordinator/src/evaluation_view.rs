@@ -1,8 +1,8 @@
 //! The encoding specification with which an existing model is validated and evaluated.
 
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_job::Job;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_job_spec::Job;
 
 /// Returns the encoding specification for evaluating an existing model. Without `with_labels`, it contains only the
 /// features.

@@ -21,10 +21,10 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
-use sheaf_cluster::id::{FencingToken, JobId, Millis, StageId, Step, WorkerId};
-use sheaf_cluster::step_loop::StepLoopEvent;
-use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
+use sheaf_cluster_scheduler::exchange::{ExchangeEvent, ExchangeMessage};
+use sheaf_cluster_scheduler::id::{FencingToken, JobId, Millis, StageId, Step, WorkerId};
+use sheaf_cluster_scheduler::step_loop::StepLoopEvent;
+use sheaf_cluster_scheduler::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_learn_core::program::reduce_scatter::ExchangePlan;

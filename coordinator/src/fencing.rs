@@ -10,10 +10,10 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use sheaf_consensus::Leadership;
-use sheaf_storage::error::FenceError;
-use sheaf_storage::fence::WriteFence;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_cluster_consensus::Leadership;
+use sheaf_data_storage::error::FenceError;
+use sheaf_data_storage::fence::WriteFence;
+use sheaf_data_storage::stores::StoreRegistry;
 
 /// Returns stores that check the lease of a leadership term before every change.
 pub fn fence_stores(stores: StoreRegistry, leadership: Leadership) -> StoreRegistry {
@@ -37,11 +37,11 @@ impl WriteFence for LeaseFence {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_consensus::{ConsensusLog, ConsensusOptions};
+    use sheaf_cluster_consensus::{ConsensusLog, ConsensusOptions};
+    use sheaf_data_output::OutputTarget;
+    use sheaf_data_storage::error::DataError;
+    use sheaf_data_storage::stores::StoreOptions;
     use sheaf_errors::ExecutionErrorKind;
-    use sheaf_output::OutputTarget;
-    use sheaf_storage::error::DataError;
-    use sheaf_storage::stores::StoreOptions;
     use sheaf_table_spec::WriteMode;
 
     use super::*;

@@ -21,7 +21,7 @@ mod workloads;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use sheaf_cluster::id::JobId;
+use sheaf_cluster_scheduler::id::JobId;
 use sheaf_errors::{DiagnosticCode, ExecutionError, record_format};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn launches_and_usage_of_release_0_4_are_read() {
-        check_round_trip::<sheaf_cluster::usage::WorkerUsage>(r#"{"worker_seconds":1.513,"cost":0.01513}"#);
-        check_round_trip::<sheaf_cluster::autoscale::LaunchRecord>(
+        check_round_trip::<sheaf_cluster_scheduler::usage::WorkerUsage>(r#"{"worker_seconds":1.513,"cost":0.01513}"#);
+        check_round_trip::<sheaf_cluster_scheduler::autoscale::LaunchRecord>(
             r#"{"state":"draining","reason":"work is waiting for a worker","end_reason":"it was no longer needed",
             "machine":"local process","price_per_hour":36.0,"size":{"threads":1,"memory_bytes":536870912},
             "requested":1798853477926,"created":1798853478181,"joined":1798853478181,"ended":null}"#,

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sheaf_cluster::autoscale::WorkloadDemand;
-use sheaf_cluster::id::{JobId, Millis, WorkerId};
-use sheaf_cluster::usage::WorkerUsage;
+use sheaf_cluster_providers::WorkerPool;
+use sheaf_cluster_scheduler::autoscale::WorkloadDemand;
+use sheaf_cluster_scheduler::id::{JobId, Millis, WorkerId};
+use sheaf_cluster_scheduler::usage::WorkerUsage;
 use sheaf_proto::v1;
-use sheaf_providers::WorkerPool;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::now;

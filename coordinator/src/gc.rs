@@ -2,23 +2,23 @@
 //!
 //! Removes the documents (content-addressed files in `objects/`) and the uploads that no job or model references and,
 //! on request, old jobs, model versions and monitoring observations. It can run concurrently with any other operation;
-//! [`sheaf_storage::gc_roots`] describes the protocol. If a root cannot be read, collection stops before any document is
+//! [`sheaf_data_storage::gc_roots`] describes the protocol. If a root cannot be read, collection stops before any document is
 //! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use sheaf_cluster_requests::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, UPLOADS_DIR, check_id};
+use sheaf_cluster_requests::trigger::JobTemplate;
+use sheaf_data_formats::database::scope::EXTRACTS_DIR;
+use sheaf_data_storage::gc_roots::{GC_MARKER_DIR, GC_MARKER_VALIDITY, JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
+use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::stores::ObjectEntry;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, record_format};
-use sheaf_formats::database::scope::EXTRACTS_DIR;
-use sheaf_registry::models::{ModelRecord, ModelRegistry, rollback_stack, version_file};
-use sheaf_registry::observation;
-use sheaf_registry::versioned::VersionedRecord;
-use sheaf_requests::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, UPLOADS_DIR, check_id};
-use sheaf_requests::trigger::JobTemplate;
-use sheaf_storage::gc_roots::{GC_MARKER_DIR, GC_MARKER_VALIDITY, JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
-use sheaf_storage::json_store::JsonStore;
-use sheaf_storage::stores::ObjectEntry;
+use sheaf_model_registry::models::{ModelRecord, ModelRegistry, rollback_stack, version_file};
+use sheaf_model_registry::observation;
+use sheaf_model_registry::versioned::VersionedRecord;
 
 use crate::catalog::warehouse::Warehouse;
 use crate::dead_jobs::{self, OUTPUTS_DIR, OutputAccess};
@@ -88,7 +88,7 @@ pub async fn collect_garbage(
     policy: &RetentionPolicy,
     outputs: OutputAccess<'_>,
 ) -> Result<GcSummary, ExecutionError> {
-    let now_ms = sheaf_storage::timestamp::now_ns() / 1_000_000;
+    let now_ms = sheaf_data_storage::timestamp::now_ns() / 1_000_000;
     let (reachable, in_use, summary) = Default::default();
     let horizon_ms = now_ms - policy.min_age.as_millis() as i64;
     let mut collector = GarbageCollector {
@@ -161,7 +161,7 @@ impl GarbageCollector<'_> {
     async fn mark_trigger_references(&mut self) -> Result<(), ExecutionError> {
         for file in self.store.list("triggers").await?.iter().filter(|file| file.name.contains("/job-")) {
             let Some(template) = self.store.read::<JobTemplate>(&format!("triggers/{}", file.name)).await? else { continue };
-            let job = template.instantiate(sheaf_storage::timestamp::now_ns()).map_err(ExecutionError::internal)?;
+            let job = template.instantiate(sheaf_data_storage::timestamp::now_ns()).map_err(ExecutionError::internal)?;
             let model_references = job.model.iter().chain(job.evaluate.baselines()).map(String::as_str).chain(job.warm_start());
             self.in_use.extend(model_references.map(str::to_owned));
             self.reachable.extend(job.python_documents());

@@ -6,11 +6,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use sheaf_cluster_runtime::leader::LEADER_HEALTH_SERVICE;
 use sheaf_proto::v1::{
     data_service_server, job_service_server, model_service_server, node_service_server, query_service_server,
     trigger_service_server, worker_service_server,
 };
-use sheaf_runtime::leader::LEADER_HEALTH_SERVICE;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};

@@ -5,12 +5,14 @@
 
 use std::time::Duration;
 
-use sheaf_cluster::WaitReason;
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState, PhaseRecord};
+use sheaf_cluster_scheduler::WaitReason;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::replicated_state::{JobOutcome, JobRecord, JobState, PhaseRecord};
 use sheaf_errors::{DiagnosticCode, ExecutionError, record_format};
-use sheaf_registry::job_history::{JobActivity, JobLabels, JobOverview, PhaseSpan, activity_file, read_activity, snapshot_file};
-use sheaf_registry::job_result::JobResult;
+use sheaf_model_registry::job_history::{
+    JobActivity, JobLabels, JobOverview, PhaseSpan, activity_file, read_activity, snapshot_file,
+};
+use sheaf_model_registry::job_result::JobResult;
 use tokio::sync::oneshot;
 
 use crate::clock::now;

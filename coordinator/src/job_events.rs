@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use sheaf_cluster::id::JobId;
+use sheaf_cluster_scheduler::id::JobId;
 use sheaf_proto::v1::{self, watch_job_response::Event};
 use tokio::sync::watch;
 

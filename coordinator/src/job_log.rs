@@ -13,11 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::id::JobId;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::{DiagnosticCode, ExecutionError, record_format};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_storage::json_store::JsonStore;
 use tracing::warn;
 
 use crate::clock::now;
@@ -207,7 +207,7 @@ pub async fn store_periodically(context: CoordinatorContext) {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+    use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
 
     use super::*;
 

@@ -19,11 +19,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use sheaf_cluster::id::{JobId, Millis, Term};
-use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
-use sheaf_consensus::RaftStatistics;
+use sheaf_cluster_consensus::RaftStatistics;
+use sheaf_cluster_runtime::metrics::{
+    CounterMetric, DurationHistogram, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter,
+};
+use sheaf_cluster_scheduler::id::{JobId, Millis, Term};
+use sheaf_cluster_scheduler::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
 use sheaf_proto::v1;
-use sheaf_runtime::metrics::{CounterMetric, DurationHistogram, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter};
 
 pub use self::queries::SqlQueryMetrics;
 use crate::metrics::background_tasks::BackgroundTaskMetrics;
@@ -446,9 +448,9 @@ fn rejection_label(reason: &str) -> &'static str {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_cluster::coverage::ShardBlock;
-    use sheaf_cluster::id::{FencingToken, StageId, Step, WorkerId};
-    use sheaf_cluster::lease::RejectionReason;
+    use sheaf_cluster_scheduler::coverage::ShardBlock;
+    use sheaf_cluster_scheduler::id::{FencingToken, StageId, Step, WorkerId};
+    use sheaf_cluster_scheduler::lease::RejectionReason;
 
     use super::*;
 
@@ -529,7 +531,7 @@ mod tests {
             block: ShardBlock { level: 0, index: 0 },
             digest: 0,
         };
-        let opened = SchedulerEvent::StageOpened { stage, plan: sheaf_cluster::stage::StagePlan::one_task() };
+        let opened = SchedulerEvent::StageOpened { stage, plan: sheaf_cluster_scheduler::stage::StagePlan::one_task() };
         for event in [queued, SchedulerEvent::WorkerJoined { worker: WorkerId(1), threads: 1 }, opened, block] {
             metrics.record_event(&event);
             let commands = scheduler.handle(event, Millis(1));

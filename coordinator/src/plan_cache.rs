@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use sheaf_dataflow::plan::{plan, replan};
-use sheaf_dataset::plan::DatasetPlan;
-use sheaf_job::Job;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::error::DataError;
+use sheaf_data_features::plan::{plan, replan};
+use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_data_storage::error::DataError;
+use sheaf_job_spec::Job;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 
 /// The maximum number of cached plans. A job whose plan was evicted is planned again when it starts.
 const MAX_CACHED_PLANS: usize = 4;

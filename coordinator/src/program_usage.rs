@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::usage::WorkerUsage;
+use sheaf_cluster_scheduler::usage::WorkerUsage;
 use sheaf_proto::v1;
 
 const ACCOUNT_PREFIX: &str = "program/";

@@ -10,9 +10,9 @@ mod proto;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sheaf_cluster::id::JobId;
+use sheaf_cluster_scheduler::id::JobId;
 use sheaf_proto::v1;
-use sheaf_query::{QueryProgressSnapshot, QueryProgressTracker};
+use sheaf_sql_distributed::{QueryProgressSnapshot, QueryProgressTracker};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -182,7 +182,7 @@ impl QueryRegistry {
         let stages = entries.iter().filter(|entry| entry.end.is_none()).flat_map(|entry| entry.progress.snapshot().stages);
         for worker in stages
             .flat_map(|stage| stage.running_executors)
-            .filter_map(|executor_name| sheaf_query::QueryWorker::parse_worker_id(&executor_name))
+            .filter_map(|executor_name| sheaf_sql_distributed::QueryWorker::parse_worker_id(&executor_name))
         {
             *tasks.entry(worker).or_default() += 1;
         }

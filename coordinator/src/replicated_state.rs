@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use sheaf_cluster::id::{JobId, Millis, Term};
-use sheaf_cluster::replicated_state::{
+use sheaf_cluster_consensus::ReplicatedMachine;
+use sheaf_cluster_scheduler::id::{JobId, Millis, Term};
+use sheaf_cluster_scheduler::replicated_state::{
     CheckpointRecord, ClusterLogEntry, JobRecord, JobState, LogEntryReply, PhaseRecord, ReplicatedState, UsedToken,
 };
-use sheaf_consensus::ReplicatedMachine;
 
 /// The prefix of a JSON snapshot. A format 2 snapshot starts with numbers that never encode to these bytes.
 const JSON_SNAPSHOT_HEADER: &[u8] = b"sheaf jobs 3\n";
@@ -107,8 +107,8 @@ impl From<JobRecordV2> for JobRecord {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_cluster::replicated_state::CheckpointLocation;
-    use sheaf_consensus::{ConsensusLog, ConsensusOptions};
+    use sheaf_cluster_consensus::{ConsensusLog, ConsensusOptions};
+    use sheaf_cluster_scheduler::replicated_state::CheckpointLocation;
 
     use super::*;
 

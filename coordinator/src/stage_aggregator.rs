@@ -17,8 +17,10 @@ mod merging;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use sheaf_cluster::id::{StageId, Step};
-use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_cluster_runtime::hold;
+use sheaf_cluster_scheduler::id::{StageId, Step};
+use sheaf_data_features::stage_spec::StageSpecification;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
@@ -26,8 +28,6 @@ use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
 use sheaf_learn_core::program::{DistributedProgram, broadcast_variables_from};
 use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_proto::v1::LoopStatus;
-use sheaf_runtime::hold;
-use sheaf_storage::stores::StoreRegistry;
 use tracing::warn;
 
 use self::fallback::ExchangeFallback;
@@ -232,7 +232,7 @@ impl AggregatorThread {
         let (Some(program), Some(state)) = (self.program.clone(), &mut self.state) else {
             let outputs = match self.merger.take_total()? {
                 Some(MergedValue::Outputs(outputs)) => outputs,
-                _ => sheaf_dataflow::stage_spec::encode_outputs(&[]),
+                _ => sheaf_data_features::stage_spec::encode_outputs(&[]),
             };
             let output = StageOutput::Outputs(outputs);
             self.events.send(LoopInput::StageDone { stage: self.stage.clone(), output, report: Vec::new() });

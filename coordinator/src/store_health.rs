@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sheaf_cluster::id::JobId;
-use sheaf_storage::documents::join;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_data_storage::documents::join;
+use sheaf_data_storage::stores::StoreRegistry;
 
 /// The time between two probes of a store.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(3);

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use sheaf_consensus::{GroupOptions, reseed_member};
+use sheaf_cluster_consensus::{GroupOptions, reseed_member};
+use sheaf_cluster_runtime::pki::write_atomically;
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::ExecutionError;
-use sheaf_runtime::pki::write_atomically;
-use sheaf_storage::json_store::JsonStore;
 use tracing::info;
 use ulid::Ulid;
 

@@ -1,10 +1,10 @@
 //! The outcome of a job as the store records it. After a restore, the store knows more than the Raft log does.
 
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::replicated_state::{FailKind, JobOutcome};
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::replicated_state::{FailKind, JobOutcome};
+use sheaf_data_storage::gc_roots::{JobGcRoots, ROOTS_FILE};
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::ExecutionError;
-use sheaf_storage::gc_roots::{JobGcRoots, ROOTS_FILE};
-use sheaf_storage::json_store::JsonStore;
 
 use crate::job_log;
 

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::id::{JobId, Millis};
-use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
-use sheaf_dataflow::table_change::expand_replace_where;
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::id::{JobId, Millis};
+use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, LogEntryReply};
+use sheaf_data_features::table_change::expand_replace_where;
+use sheaf_data_formats::database::scope::ExtractScope;
+use sheaf_data_storage::gc_roots::ROOTS_FILE;
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
-use sheaf_formats::database::scope::ExtractScope;
+use sheaf_model_score::sql_models::pin_job_models;
 use sheaf_proto::v1;
-use sheaf_requests::job_request::JobRequest;
-use sheaf_score::sql_models::pin_job_models;
-use sheaf_storage::gc_roots::ROOTS_FILE;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;

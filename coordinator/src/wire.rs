@@ -3,10 +3,10 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use sheaf_cluster::replicated_state::FailKind;
+use sheaf_cluster_scheduler::replicated_state::FailKind;
 use sheaf_errors::{ErrorCode, ExecutionError, ExecutionErrorKind, JobError};
+use sheaf_model_registry::job_result::JobResult;
 use sheaf_proto::v1;
-use sheaf_registry::job_result::JobResult;
 use tonic::Status;
 
 use crate::context::CoordinatorContext;

@@ -11,8 +11,8 @@ use std::time::Instant;
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch};
 use datafusion::datasource::MemTable;
 use datafusion::prelude::SessionContext;
-use sheaf_sql::session::create_session;
-use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_sql_planner::session::create_session;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 

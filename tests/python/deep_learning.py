@@ -48,7 +48,7 @@ def install(prefix):
 def run_script(name, *arguments):
     """Runs a script of `user_networks` on one thread, and asserts that it succeeds."""
     environment = os.environ | {
-        "PYTHONPATH": str(SOURCES.parents[2] / "crates/python/runner"),
+        "PYTHONPATH": str(SOURCES.parents[2] / "crates/python-host/runner"),
         "KERAS_BACKEND": "tensorflow",
         **dict.fromkeys(["OMP_NUM_THREADS", "TF_NUM_INTRAOP_THREADS", "TF_NUM_INTEROP_THREADS"], "1"),
     }

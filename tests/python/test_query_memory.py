@@ -159,7 +159,7 @@ class RemoteBlocks(LoggedCase):
                 # Workers with different temporary folders read each other's blocks over the network.
                 (self.folder / name).mkdir()
                 line = f"worker --join {address} --secret-file state/secret --allow . --threads 1 --memory 64MiB"
-                env = {"TMPDIR": str(self.folder / name), "SHEAF_LOG": "sheaf_query=debug"}
+                env = {"TMPDIR": str(self.folder / name), "SHEAF_LOG": "sheaf_sql_distributed=debug"}
                 stack.enter_context(self.process(name, line, **env))
             connect, deadline = f"--addr {address} --secret-file state/secret", time.monotonic() + 60
             # A query has two partitions as soon as both workers take tasks.

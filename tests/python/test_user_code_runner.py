@@ -16,7 +16,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-RUNNER = Path(__file__).resolve().parents[2] / "crates/python/runner"
+RUNNER = Path(__file__).resolve().parents[2] / "crates/python-host/runner"
 sys.path.insert(0, str(RUNNER))
 # Cargo watches the runner's directory, and would build the program again if it gained a `__pycache__`.
 sys.dont_write_bytecode = True

@@ -17,7 +17,7 @@ import pandas as pd
 from program import PROGRAM
 from standing_cluster import StandingCluster
 
-WEB = Path(__file__).parents[2] / "crates/ui/web"
+WEB = Path(__file__).parents[2] / "crates/cluster-ui/web"
 OPENAPI = json.loads((WEB / "openapi.json").read_text())
 MAX_PAGE_BYTES = 500_000
 MARKUP = "<b id=markup>text</b>"

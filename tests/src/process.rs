@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use sheaf_runtime::hold::HOLD_VARIABLE;
+use sheaf_cluster_runtime::hold::HOLD_VARIABLE;
 
 /// The interval at which conditions are polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::Value;
+use sheaf_cluster_runtime::auth::PeerRole;
+use sheaf_cluster_runtime::compatibility::BuildVersions;
+use sheaf_cluster_runtime::connect::{ClusterCredentials, ConnectionTarget, connect};
+use sheaf_data_storage::timestamp::{format_rfc3339, now_ns};
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
 use sheaf_proto::v1::{Hello, JoinClusterRequest};
-use sheaf_runtime::auth::PeerRole;
-use sheaf_runtime::compatibility::BuildVersions;
-use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget, connect};
-use sheaf_storage::timestamp::{format_rfc3339, now_ns};
 use sheaf_tests::chaos::files::{copy_directory, list_files};
 use sheaf_tests::cluster::MemberLaunchOptions;
 use sheaf_tests::matrix::{SMALL_JOB, ScenarioConfig, TrainingWorkload, assert_matches_baseline};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use sheaf_cluster_runtime::pki::EnrollmentOptions;
 use sheaf_errors::DiagnosticCode;
-use sheaf_runtime::pki::EnrollmentOptions;
 use sheaf_tests::chaos::{FaultProxy, NetworkConditions};
 use sheaf_tests::{ClusterOptions, TestCluster, write_parts};
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use sheaf_dataset::inspect::inspect_table;
-use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_data_shards::inspect::inspect_table;
+use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
 use sheaf_table_spec::TableSpec;
 use sheaf_tests::process::run_to_completion;
 use sheaf_tests::results::read_file_bytes;

@@ -11,8 +11,8 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget, connect};
-use sheaf_runtime::secret::ClusterSecret;
+use sheaf_cluster_runtime::connect::{ClusterCredentials, ConnectionTarget, connect};
+use sheaf_cluster_runtime::secret::ClusterSecret;
 use sheaf_tests::process::{http_get, run_to_completion, send_signal, wait_for};
 use sheaf_tests::{FEATURES, SheafRunner, job_text, write_parts};
 use tonic_health::ServingStatus;

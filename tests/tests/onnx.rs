@@ -10,20 +10,20 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::FeaturePipeline;
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
 use sheaf_learn::decision::with_calibration_and_threshold;
 use sheaf_learn::model::Model;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::{ProgramSpec, run};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_trees::bins::{is_exact_f32, round_up};
+use sheaf_learn_trees::model::TreeModel;
+use sheaf_learn_trees::objective::LinkFunction;
 use sheaf_model_interop::onnx;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_tests::python::reference_python;
-use sheaf_trees::bins::{is_exact_f32, round_up};
-use sheaf_trees::model::TreeModel;
-use sheaf_trees::objective::LinkFunction;
 
 const ROWS: usize = 1_500;
 

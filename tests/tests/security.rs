@@ -8,16 +8,16 @@ mod queries;
 use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
 
+use sheaf_cluster_runtime::auth::{MethodAccess, PeerRole, find_access};
+use sheaf_cluster_runtime::connect::{
+    ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect, connect_for_enrollment, join,
+};
+use sheaf_cluster_runtime::pki::{CertificateAuthority, JoinToken};
+use sheaf_cluster_runtime::secret::ClusterSecret;
+use sheaf_cluster_runtime::tls::{CertificateInfo, TlsFiles, read_certificates};
 use sheaf_errors::{DiagnosticCode, ExitReason};
 use sheaf_proto::v1::node_service_client::NodeServiceClient;
 use sheaf_proto::v1::{EnrollNodeRequest, EnrollNodeResponse};
-use sheaf_runtime::auth::{MethodAccess, PeerRole, find_access};
-use sheaf_runtime::connect::{
-    ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect, connect_for_enrollment, join,
-};
-use sheaf_runtime::pki::{CertificateAuthority, JoinToken};
-use sheaf_runtime::secret::ClusterSecret;
-use sheaf_runtime::tls::{CertificateInfo, TlsFiles, read_certificates};
 use sheaf_tests::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 use tonic::Code;
 
@@ -222,7 +222,7 @@ async fn invalid_tls_options_fail_at_startup() {
     let text = start_error(options.clone()).await;
     assert!(text.contains("refusing to listen on 0.0.0.0:0 without TLS") && text.contains("--tls-cert"), "{text}");
     options.listen = ([127, 0, 0, 1], 0).into();
-    options.enrollment = Some(sheaf_runtime::pki::EnrollmentOptions::in_directory(dir.path()));
+    options.enrollment = Some(sheaf_cluster_runtime::pki::EnrollmentOptions::in_directory(dir.path()));
     assert!(start_error(options).await.contains("--pki requires TLS"));
 
     let authority = CertificateAuthority::init(&dir.path().join("pki"), "test", DAY).unwrap();

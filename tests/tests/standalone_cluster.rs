@@ -9,10 +9,10 @@ use std::process::{Child, Stdio};
 use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
+use sheaf_cluster_runtime::connect::{ClusterCredentials, ConnectionTarget};
+use sheaf_cluster_runtime::secret::ClusterSecret;
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1;
-use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget};
-use sheaf_runtime::secret::ClusterSecret;
 use sheaf_tests::process::{ProcessOutput, run_to_completion, send_signal, wait_for, wait_for_output};
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 

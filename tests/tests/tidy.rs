@@ -165,7 +165,10 @@ fn plan_traversals_are_type_erased() {
     let is_generic = |file: &SourceFile| file.stem() != "traversal" && generic_uses.iter().any(|text| file.code().contains(text));
     let files = ["sql", "query"].into_iter().flat_map(read_crate_sources);
     let paths: Vec<String> = files.filter(is_generic).map(|file| file.path).collect();
-    assert!(paths.is_empty(), "use `sheaf_sql::traversal`, which compiles each traversal once, in these files: {paths:#?}");
+    assert!(
+        paths.is_empty(),
+        "use `sheaf_sql_planner::traversal`, which compiles each traversal once, in these files: {paths:#?}"
+    );
 }
 
 #[test]
@@ -232,7 +235,7 @@ fn serve_does_not_depend_on_ballista_transitively() {
     let find_ballista =
         |package: &str| find_reachable(&graph, package).into_iter().find(|name| name.starts_with("ballista")).map(str::to_owned);
     assert!(graph.contains_key("sheaf-serve") && find_ballista("sheaf-client").is_some(), "Cargo.lock was not parsed correctly");
-    assert_eq!(find_ballista("sheaf-serve"), None, "find the path with `cargo tree -p sheaf-serve -i ballista-core`");
+    assert_eq!(find_ballista("sheaf-serve"), None, "find the path with `cargo tree -p sheaf-model-serve -i ballista-core`");
 }
 
 /// Asserts that a crate does not depend on a package, even indirectly or in its tests.
@@ -361,7 +364,7 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
         allow_only_in(step.stem(), &step.path);
     }
     let ambiguous = ["length", "null_fraction", "range", "regex", "sql"];
-    for check in sheaf_job::reference::KINDS.iter().filter(|check| !ambiguous.contains(&check.name)) {
+    for check in sheaf_job_spec::reference::KINDS.iter().filter(|check| !ambiguous.contains(&check.name)) {
         allow_only_in(check.name, &format!("/checks/{}.rs", check.name));
     }
     // These are also objectives, drift metrics, threshold goals or columns of model tables, or reports single them out.

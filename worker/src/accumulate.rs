@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, Once, PoisonError};
 
 use rayon::prelude::*;
+use sheaf_cluster_runtime::memory::{MemoryBudget, MemoryGrant};
 use sheaf_errors::ExecutionError;
-use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
 
 use crate::error::ShardFault;
 

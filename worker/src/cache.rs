@@ -16,11 +16,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use sheaf_cluster_runtime::memory::{MemoryBudget, MemoryGrant};
+use sheaf_data_storage::stores::metadata_cache::{InputCache, Reservation};
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn, ShardRowLayout};
 use sheaf_numeric::canonical_json;
-use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
-use sheaf_storage::stores::metadata_cache::{InputCache, Reservation};
 
 use crate::heap::{HeapTrimmer, release_free_pages};
 use crate::shard_parts::PartValues;
@@ -546,8 +546,8 @@ mod tests {
 
     #[test]
     fn cached_input_gives_way_to_encoded_shards() {
-        use sheaf_storage::stores::metadata_cache::ContentKey;
-        use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+        use sheaf_data_storage::stores::metadata_cache::ContentKey;
+        use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
         let spill_dir = tempfile::tempdir().unwrap();
         let stores = StoreRegistry::new(StoreOptions::default()).unwrap();
         let cache = ShardCache::new(MemoryBudget::new(BYTES * 4), spill_dir.path()).sharing_budget_with(stores.input_cache());

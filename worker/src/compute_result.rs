@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_proto::v1;
-use sheaf_runtime::memory::MemoryGrant;
 
 use crate::split_partial::SplitPartial;
 

@@ -1,9 +1,9 @@
 //! The gRPC client of the coordinator's worker service.
 
+use sheaf_cluster_runtime::connect::ClusterChannel;
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
-use sheaf_runtime::connect::ClusterChannel;
 
 /// A gRPC client of the coordinator's worker service.
 pub(crate) type CoordinatorClient = WorkerServiceClient<ClusterChannel>;

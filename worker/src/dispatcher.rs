@@ -14,14 +14,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use sheaf_cluster::id::{FencingToken, StageId};
-use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_cluster_runtime::connect::ClusterCredentials;
+use sheaf_cluster_scheduler::id::{FencingToken, StageId};
+use sheaf_data_features::stage_spec::StageSpecification;
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::convert::{DecodedStage, DecodedToken};
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::join_cluster_response::Command;
-use sheaf_runtime::connect::ClusterCredentials;
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, Span, debug, error_span, warn};

@@ -1,8 +1,8 @@
 //! Errors of a worker: those that end the process, and those that fail one shard.
 
+use sheaf_cluster_runtime::compatibility::VersionMismatch;
+use sheaf_cluster_runtime::connect::ConnectError;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_runtime::compatibility::VersionMismatch;
-use sheaf_runtime::connect::ConnectError;
 
 /// A fatal error of a worker.
 #[derive(Debug, thiserror::Error)]

@@ -4,9 +4,9 @@
 //! piece by its offset (`from`) and its maximum length (`most`).
 
 use bytes::{Bytes, BytesMut};
-use sheaf_cluster::id::StageId;
+use sheaf_cluster_runtime::broadcast::matches_key;
+use sheaf_cluster_scheduler::id::StageId;
 use sheaf_proto::v1;
-use sheaf_runtime::broadcast::matches_key;
 use tonic::Status;
 
 use crate::control_client::CoordinatorClient;

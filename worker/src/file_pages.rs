@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use sheaf_dataflow::stage_spec::StageSpecification;
-use sheaf_dataset::Dataset;
-use sheaf_dataset::paged_file_list::{PageIndex, PageSource, StageDataset};
+use sheaf_data_features::stage_spec::StageSpecification;
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::paged_file_list::{PageIndex, PageSource, StageDataset};
+use sheaf_data_storage::error::DataError;
 use sheaf_errors::ExecutionError;
-use sheaf_storage::error::DataError;
 use tonic::Status;
 
 use crate::control_client::CoordinatorClient;

@@ -5,7 +5,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use sheaf_runtime::metrics::current_resident_bytes;
+use sheaf_cluster_runtime::metrics::current_resident_bytes;
 
 /// The divisor of the budget that gives the interval between two checks.
 const INTERVAL_DIVISOR: u64 = 32;

@@ -8,12 +8,12 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use sheaf_cluster_requests::inspection_task::{INSPECTION_COMMAND, InspectionProcessInput, InspectionTask};
+use sheaf_data_formats::database::process::find_own_executable;
+use sheaf_data_storage::scratch::ScratchDir;
+use sheaf_data_storage::stores::StoreOptions;
 use sheaf_errors::truncate_message;
-use sheaf_formats::database::process::find_own_executable;
-use sheaf_python::PythonOptions;
-use sheaf_requests::inspection_task::{INSPECTION_COMMAND, InspectionProcessInput, InspectionTask};
-use sheaf_storage::scratch::ScratchDir;
-use sheaf_storage::stores::StoreOptions;
+use sheaf_python_host::PythonOptions;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::sync::Semaphore;

@@ -14,16 +14,16 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rayon::prelude::*;
-use sheaf_dataflow::encoding::{CompiledEncoding, EncodingSpec, ShardPart};
-use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataset::paged_file_list::StageDataset;
+use sheaf_cluster_runtime::hold;
+use sheaf_cluster_runtime::memory::MemoryGrant;
+use sheaf_data_features::encoding::{CompiledEncoding, EncodingSpec, ShardPart};
+use sheaf_data_features::reader::ShardReader;
+use sheaf_data_shards::paged_file_list::StageDataset;
 use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_learn_core::algorithm::MergeStrategy;
 use sheaf_learn_core::program::{BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramStep};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedShard, F32Column};
 use sheaf_numeric::canonical_json;
-use sheaf_runtime::hold;
-use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::{OnceCell, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use crate::accumulate::{AccumulatorMemory, ReservedPartial, accumulate_ranges};

@@ -8,10 +8,12 @@
 
 use std::sync::Arc;
 
+use sheaf_cluster_runtime::admin::{AdminEndpoints, ReadinessState};
+use sheaf_cluster_runtime::memory::MemoryBudget;
+use sheaf_cluster_runtime::metrics::{
+    CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry, ProcessUsage, SecondsCounter,
+};
 use sheaf_proto::v1;
-use sheaf_runtime::admin::{AdminEndpoints, ReadinessState};
-use sheaf_runtime::memory::MemoryBudget;
-use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry, ProcessUsage, SecondsCounter};
 
 use crate::cache::ShardCache;
 use crate::compute_result::ComputeResult;

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use sheaf_python::PythonOptions;
-use sheaf_runtime::connect::ConnectionTarget;
-use sheaf_storage::stores::StoreOptions;
+use sheaf_cluster_runtime::connect::ConnectionTarget;
+use sheaf_data_storage::stores::StoreOptions;
+use sheaf_python_host::PythonOptions;
 
 /// The configuration of a worker.
 #[derive(Debug, Clone)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_learn_core::program::reduce_scatter::ErasedOwnerCache;
-use sheaf_runtime::memory::MemoryGrant;
 
 use crate::exchange::lock;
 

@@ -102,7 +102,7 @@ pub(crate) fn compute_and_merge<T: Send>(
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-    use sheaf_runtime::memory::MemoryBudget;
+    use sheaf_cluster_runtime::memory::MemoryBudget;
 
     use super::*;
 

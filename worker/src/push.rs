@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use sheaf_cluster::id::{FencingToken, StageId};
+use sheaf_cluster_scheduler::id::{FencingToken, StageId};
 use sheaf_numeric::reduction_tree::covering_blocks;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::{self, BlockValue};

@@ -10,15 +10,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use sheaf_cluster_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
+use sheaf_cluster_runtime::connect::{
+    self, ClusterChannel, ClusterCredentials, ClusterPeers, ConnectionTarget, check_listen_address,
+};
+use sheaf_cluster_runtime::listen::accept;
+use sheaf_cluster_runtime::memory::MemoryBudget;
+use sheaf_cluster_runtime::tls::ServerTls;
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::follow_queries_response::Signal;
 use sheaf_proto::v1::{FollowQueriesRequest, FollowQueriesResponse, LeaveQueriesRequest, PythonSupport};
-use sheaf_query::{ExecutorOptions, QueryExecutor, QueryMemory, QueryWorker};
-use sheaf_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
-use sheaf_runtime::connect::{self, ClusterChannel, ClusterCredentials, ClusterPeers, ConnectionTarget, check_listen_address};
-use sheaf_runtime::listen::accept;
-use sheaf_runtime::memory::MemoryBudget;
-use sheaf_runtime::tls::ServerTls;
+use sheaf_sql_distributed::{ExecutorOptions, QueryExecutor, QueryMemory, QueryWorker};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
@@ -100,7 +102,7 @@ impl WorkerQueryService {
         let connector = ClusterPeers::for_worker(credentials.clone());
         let peers = Arc::new(move |address: String| {
             let connector = connector.clone();
-            async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
+            async move { connector.open_channel(&address).await.map(sheaf_sql_distributed::shuffle_peer) }
         });
         let results = MemoryBudget::new(memory_bytes / RESULT_MEMORY_DIVISOR);
         let executor = QueryExecutor::new(executor, peers, Arc::new(QueryMemoryShare { cache: cache.clone(), results }))?;

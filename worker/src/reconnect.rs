@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use sheaf_cluster_runtime::admin::{AdminServer, check_address};
+use sheaf_cluster_runtime::memory::MemoryBudget;
+use sheaf_cluster_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
+use sheaf_data_storage::scratch::ScratchDir;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExitReason, ExponentialBackoff};
+use sheaf_model_score::sql_models::StoredModelLoader;
 use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_runtime::admin::{AdminServer, check_address};
-use sheaf_runtime::memory::MemoryBudget;
-use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
-use sheaf_score::sql_models::StoredModelLoader;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::scratch::ScratchDir;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use tracing::{debug, info, warn};
 
 use crate::cache::ShardCache;
@@ -238,7 +238,7 @@ fn check_parent(parent: u32) -> anyhow::Result<()> {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_runtime::compatibility::{BuildVersions, check_compatibility};
+    use sheaf_cluster_runtime::compatibility::{BuildVersions, check_compatibility};
 
     use super::*;
 

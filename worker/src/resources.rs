@@ -6,7 +6,7 @@ use sheaf_errors::ExecutionError;
 use sheaf_model_spec::user_code::{UserCodeRunner, UserCodeScope};
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_proto::PIECE_BYTES;
-use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::ShardCache;

@@ -9,14 +9,14 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures::FutureExt;
+use sheaf_cluster_runtime::compatibility::{BuildVersions, qualify_kernel_hash};
+use sheaf_cluster_runtime::connect::{ConnectError, ConnectionTarget, LeaderConnection, LeaderLocator, connect_worker_data};
+use sheaf_cluster_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::join_cluster_response::Command;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
-use sheaf_runtime::compatibility::{BuildVersions, qualify_kernel_hash};
-use sheaf_runtime::connect::{ConnectError, ConnectionTarget, LeaderConnection, LeaderLocator, connect_worker_data};
-use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;

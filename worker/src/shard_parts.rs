@@ -4,7 +4,7 @@
 //! column, the target, the weights, the offsets, the query IDs, the row IDs or the row layout. Caching parts separately
 //! lets stages share the ones that they have in common.
 
-use sheaf_dataflow::encoding::ShardPart;
+use sheaf_data_features::encoding::ShardPart;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::shard::{EncodedColumn, EncodedShard, ShardRowLayout, SharedSlice};
 

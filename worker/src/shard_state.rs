@@ -11,10 +11,10 @@ use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn_core::program::{DistributedProgram, ErasedShardState, ProgramStep};
 use sheaf_learn_core::spill::StateSection;
-use sheaf_runtime::memory::MemoryGrant;
 use tracing::warn;
 
 use crate::cache::{PartKey, ShardCache};

@@ -5,7 +5,7 @@
 //! (partials) in memory. Several members exchange theirs (see [`group`]). The first member finally returns the state.
 //!
 //! The same functions run on the same shards and along the same reduction tree as in a step through the coordinator, so
-//! a loop does not change a bit of the result. [`sheaf_cluster::step_loop`] describes the scheduler's side.
+//! a loop does not change a bit of the result. [`sheaf_cluster_scheduler::step_loop`] describes the scheduler's side.
 
 mod group;
 
@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use sheaf_cluster_runtime::hold;
+use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
 use sheaf_learn_core::program::reduce_scatter::{ErasedOwnerCache, ExchangeResources};
@@ -22,8 +24,6 @@ use sheaf_learn_core::program::{ProgramState, decode, encode};
 use sheaf_learn_core::shared_merger::SharedMerger;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::{self, LoopStatus, TimeUsed};
-use sheaf_runtime::hold;
-use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;

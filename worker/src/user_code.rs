@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExecutionError, UserCodeError, truncate_message};
 use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_request::Report;
-use sheaf_python::{PythonHost, PythonOptions};
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_python_host::{PythonHost, PythonOptions};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use sheaf_consensus::{DEFAULT_ELECTION_TIMEOUT, GroupOptions};
-use sheaf_runtime::connect::split_addresses;
+use sheaf_cluster_consensus::{DEFAULT_ELECTION_TIMEOUT, GroupOptions};
+use sheaf_cluster_runtime::connect::split_addresses;
 
 use super::{ClusterRequestArgs, OutputFormat, duration};
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use sheaf_runtime::auth::PeerRole;
+use sheaf_cluster_runtime::auth::PeerRole;
 
 use super::OutputFormat;
 

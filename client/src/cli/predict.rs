@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use sheaf_job::{ContributionOutput, MAX_CONTRIBUTIONS, PredictionDetails, RecommenderQuery};
+use sheaf_job_spec::{ContributionOutput, MAX_CONTRIBUTIONS, PredictionDetails, RecommenderQuery};
 use sheaf_table_spec::{TableFormat, WriteMode};
 
 use super::{LocalArgs, OnOff, TargetArgs, parse_name_value};

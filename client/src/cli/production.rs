@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use sheaf_alerts::webhook::{AlertWebhook, WebhookFormat};
+use sheaf_cluster_runtime::memory::parse_size;
 use sheaf_coordinator::gc::RetentionPolicy;
-use sheaf_runtime::memory::parse_size;
+use sheaf_model_alerts::webhook::{AlertWebhook, WebhookFormat};
 
 use super::{AllowRootArgs, ConnectArgs, EmbeddedArgs, OnOff, OutputFormat, StoreArgs, TargetArgs, duration, parse_name_value};
 use crate::error::CommandError;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use sheaf_python::PythonOptions;
+use sheaf_python_host::PythonOptions;
 
 /// Flags of the commands that can start Python.
 #[derive(Debug, Clone, Default, Args)]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use sheaf_runtime::memory::parse_size;
+use sheaf_cluster_runtime::memory::parse_size;
 use sheaf_table_spec::{CsvOptions, DateOrder, ExcelOptions, TableFormat};
 
 use super::spark::OriginArgs;

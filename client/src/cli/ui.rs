@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use sheaf_ui::EndpointOptions;
+use sheaf_cluster_ui::EndpointOptions;
 
 use super::{ClusterArgs, StoreArgs, TargetArgs};
 

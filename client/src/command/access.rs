@@ -1,11 +1,11 @@
 //! Access control commands: `sheaf whoami`, `tokens`, `namespaces`, `roles` and `audit`.
 
 use serde_json::{Map, Value, json};
+use sheaf_cluster_runtime::api_token::ApiToken;
+use sheaf_cluster_runtime::connect::ClusterChannel;
 use sheaf_errors::ExitReason;
 use sheaf_proto::v1::access_service_client::AccessServiceClient;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
-use sheaf_runtime::api_token::ApiToken;
-use sheaf_runtime::connect::ClusterChannel;
 
 use super::{print, print_json, print_result, setup};
 use crate::cli::{AuditArgs, ClusterRequestArgs, NamespacesCommand, OutputFormat, RolesCommand, TokensCommand};
@@ -223,5 +223,5 @@ fn namespace_json(namespace: &v1::NamespaceSummary) -> Value {
 
 /// Formats a Unix time in milliseconds as an RFC 3339 timestamp in UTC.
 fn format_time(ms: u64) -> String {
-    sheaf_storage::timestamp::format_rfc3339(i64::try_from(ms.saturating_mul(1_000_000)).unwrap_or(i64::MAX))
+    sheaf_data_storage::timestamp::format_rfc3339(i64::try_from(ms.saturating_mul(1_000_000)).unwrap_or(i64::MAX))
 }

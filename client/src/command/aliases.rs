@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use sheaf_errors::ExitReason;
-use sheaf_registry::models::{AliasChangeReason, ModelRecord, check_alias_name, model_name, rollback_stack};
-use sheaf_report::content::monitoring;
+use sheaf_model_registry::models::{AliasChangeReason, ModelRecord, check_alias_name, model_name, rollback_stack};
+use sheaf_model_report::content::monitoring;
 
 use super::print_result;
 use super::target::CommandTarget;

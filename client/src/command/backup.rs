@@ -4,12 +4,12 @@ use std::io::Read as _;
 use std::path::Path;
 
 use serde_json::json;
-use sheaf_consensus::ConsensusError;
+use sheaf_cluster_consensus::ConsensusError;
 use sheaf_coordinator::backup::{BackupError, MAGIC, UnfinishedJob, restore_backup, verify_backup};
 use sheaf_errors::ExitReason;
+use sheaf_model_report::format;
 use sheaf_proto::v1;
 use sheaf_proto::v1::member_service_client::MemberServiceClient;
-use sheaf_report::format;
 
 use super::coordinator::create_state_directory;
 use super::{print, print_json, setup};

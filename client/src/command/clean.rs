@@ -4,9 +4,9 @@ use std::path::Path;
 
 use serde_json::json;
 use sheaf_coordinator::gc::{self, RetentionPolicy};
+use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_report::format;
-use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_model_report::format;
 
 use super::{print_result, setup};
 use crate::cli::CleanArgs;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sheaf_errors::ExitReason;
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 use sheaf_proto::v1;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
 
 use super::{print, print_json, with_timeout};
 use crate::cli::{DrainArgs, OutputFormat, StatusArgs};

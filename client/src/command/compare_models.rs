@@ -1,8 +1,8 @@
 //! Model comparison: `sheaf models compare`.
 
 use sheaf_errors::ExitReason;
-use sheaf_job::Job;
-use sheaf_registry::models::ModelRecord;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::ModelRecord;
 
 use crate::cli::{CompareArgs, OutputFormat};
 use crate::command::compare::{ComparisonOptions, ComparisonRequest, preparation_job};

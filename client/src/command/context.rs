@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use sheaf_cluster_runtime::connect::{ClusterCredentials, split_addresses};
+use sheaf_cluster_runtime::tls::TlsFiles;
 use sheaf_errors::ExitReason;
-use sheaf_report::table::ColumnAlign;
-use sheaf_runtime::connect::{ClusterCredentials, split_addresses};
-use sheaf_runtime::tls::TlsFiles;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::{print, print_json};
 use crate::cli::{ContextAddArgs, ContextCommand, OutputFormat};

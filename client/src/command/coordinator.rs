@@ -3,18 +3,18 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use sheaf_cluster_providers::{ClusterFile, ProviderKind, open_provider};
+use sheaf_cluster_runtime::connect::ClusterCredentials;
+use sheaf_cluster_runtime::pki::EnrollmentOptions;
+use sheaf_cluster_runtime::secret::ClusterSecret;
+use sheaf_cluster_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_coordinator::background_tasks::BackgroundTaskOptions;
 use sheaf_coordinator::fleet::{AutoscaleOptions, FleetOptions};
 use sheaf_coordinator::stored_backups::BackupSchedule;
 use sheaf_coordinator::{Coordinator, CoordinatorOptions};
+use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_providers::{ClusterFile, ProviderKind, open_provider};
-use sheaf_runtime::connect::ClusterCredentials;
-use sheaf_runtime::pki::EnrollmentOptions;
-use sheaf_runtime::secret::ClusterSecret;
-use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
-use sheaf_storage::json_store::JsonStore;
-use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 use tracing::info;
 
 use super::{print, setup, ui};

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use sheaf_cluster_requests::job_request::pin_now;
+use sheaf_data_storage::stores::is_remote;
 use sheaf_errors::{ExecutionError, ExitReason, JobError};
-use sheaf_job::Job;
-use sheaf_requests::job_request::pin_now;
-use sheaf_storage::stores::is_remote;
+use sheaf_job_spec::Job;
 use sheaf_table_spec::{CsvOptions, TableFormat as FileFormat, TableSpec};
 
 use crate::cli::{DataSchemaArgs, HeadArgs, JobFileArgs, PreviewArgs, PreviewStage, PreviewStageArgs, ProfileArgs, TargetArgs};
@@ -142,7 +142,7 @@ impl PreviewData {
                 PreviewSubject::Features { job: self.job(now_ns)?, fit_rows }
             }
             // A name of the catalog may be that of a view.
-            None if self.table(args.table.as_deref())?.path.starts_with(sheaf_job::catalog::TABLE_SCHEME) => {
+            None if self.table(args.table.as_deref())?.path.starts_with(sheaf_job_spec::catalog::TABLE_SCHEME) => {
                 let tables = vec![self.table(args.table.as_deref())?];
                 let catalog = self.job(now_ns).ok().and_then(|job| job.catalog);
                 PreviewSubject::Prepared(Box::new(Job { tables, catalog, ..Job::named("preview") }))

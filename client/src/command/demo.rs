@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use sheaf_demo_data::{DemoDataset, GenerateOptions, find_dataset};
+use sheaf_data_demo::{DemoDataset, GenerateOptions, find_dataset};
 use sheaf_errors::ExitReason;
 
 use super::generate::generate_with_progress;
@@ -101,7 +101,7 @@ fn next_steps(dataset: &DemoDataset, directory: &Path, file: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sheaf_demo_data::DATASETS;
+    use sheaf_data_demo::DATASETS;
 
     #[test]
     fn every_dataset_has_its_job() {

@@ -7,8 +7,8 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
+use sheaf_cluster_providers::{ClusterFile, ClusterHome, ManagedCluster, RolloutError, UpOptions};
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_providers::{ClusterFile, ClusterHome, ManagedCluster, RolloutError, UpOptions};
 
 use self::probe::OperatorProbe;
 use self::unfinished_jobs::{UnfinishedJobs, end_stored_jobs};

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::Serialize;
-use sheaf_dataset::query::JOB_PATH;
+use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ErrorCode, JobError};
 
 use crate::error::CommandError;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_errors::ExitReason;
 use sheaf_proto::v1;
-use sheaf_requests::job_request::JobRequest;
 
 use crate::command::job_outcome::{RunOutcome, job_error_from_proto};
 use crate::embedded::{EmbeddedCluster, EmbeddedOptions, JobClient};

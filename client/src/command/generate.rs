@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use sheaf_demo_data::{GenerateOptions, GenerationProgress, GenerationSummary, find_dataset, generate as write};
+use sheaf_data_demo::{GenerateOptions, GenerationProgress, GenerationSummary, find_dataset, generate as write};
 use sheaf_errors::ExitReason;
 
 use super::print;

@@ -1,9 +1,9 @@
 //! Health check: `sheaf health` queries the admin port of a worker or coordinator, so that a container image needs no
 //! HTTP client for its probes.
 
+use sheaf_cluster_runtime::admin::{HealthProbe, check_health};
+use sheaf_cluster_runtime::connect::split_addresses;
 use sheaf_errors::ExitReason;
-use sheaf_runtime::admin::{HealthProbe, check_health};
-use sheaf_runtime::connect::split_addresses;
 
 use super::print;
 use crate::cli::HealthArgs;

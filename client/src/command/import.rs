@@ -5,12 +5,12 @@ use std::path::Path;
 use chrono::{SecondsFormat, Utc};
 use serde_json::json;
 use sheaf_errors::ExitReason;
-use sheaf_job::file::is_registry_name;
+use sheaf_job_spec::file::is_registry_name;
 use sheaf_model_interop::import::{ImportError, ImportOptions};
 use sheaf_model_interop::{import as model_import, portable};
+use sheaf_model_registry::model_origin::ImportOrigin;
+use sheaf_model_registry::models::ModelRecord;
 use sheaf_numeric::canonical_json::hash_bytes;
-use sheaf_registry::model_origin::ImportOrigin;
-use sheaf_registry::models::ModelRecord;
 
 use super::target::CommandTarget;
 use super::{print, print_json};

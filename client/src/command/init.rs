@@ -7,12 +7,12 @@ use std::path::Path;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, UInt64Type};
-use sheaf_dataset::inspect::{self, ColumnInfo};
-use sheaf_dataset::query::local::{LocalOptions, LocalQueryRunner};
-use sheaf_dataset::query::{QueryProgress, QueryRequest, QueryRunner};
+use sheaf_data_shards::inspect::{self, ColumnInfo};
+use sheaf_data_shards::query::local::{LocalOptions, LocalQueryRunner};
+use sheaf_data_shards::query::{QueryProgress, QueryRequest, QueryRunner};
+use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::ExitReason;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_table_spec::column_names::respell;
 use sheaf_table_spec::{CsvOptions, ExcelOptions, TableFormat, TableSpec, quote_identifier, quote_literal};
 use tokio::sync::watch;

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataset::query::QueryRows;
-use sheaf_dataset::query::local::{LocalOptions, LocalQueryRunner};
+use sheaf_data_shards::query::QueryRows;
+use sheaf_data_shards::query::local::{LocalOptions, LocalQueryRunner};
+use sheaf_data_storage::error::DataError;
 use sheaf_errors::{ExecutionError, ExitReason, JobError};
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::error::DataError;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 
 use crate::cli::OutputFormat;
 use crate::command::{print, print_json, print_warning, setup};

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sheaf_errors::ExitReason;
+use sheaf_model_registry::job_result::{JobResult, PhaseTiming};
 use sheaf_proto::v1;
-use sheaf_registry::job_result::{JobResult, PhaseTiming};
 
 use super::run::write_report;
 use super::submit::estimate_json;

@@ -3,7 +3,7 @@
 //! The keys are added only when JSON is printed, so stored formats and hashes are not affected.
 
 use serde_json::Value;
-use sheaf_registry::job_result::{JsonKeyAlias, RESULT_KEY_ALIASES};
+use sheaf_model_registry::job_result::{JsonKeyAlias, RESULT_KEY_ALIASES};
 
 /// The aliases of all output other than the job result. They are applied in order, so the keys inside a value come
 /// before the value's own key.

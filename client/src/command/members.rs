@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use sheaf_cluster_runtime::connect::{ConnectionTarget, connect, split_addresses};
 use sheaf_errors::ExitReason;
+use sheaf_model_report::table::ColumnAlign;
 use sheaf_proto::v1;
 use sheaf_proto::v1::member_service_client::MemberServiceClient;
-use sheaf_report::table::ColumnAlign;
-use sheaf_runtime::connect::{ConnectionTarget, connect, split_addresses};
 use tokio::task::JoinSet;
 
 use super::{print, print_json};

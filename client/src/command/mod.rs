@@ -68,10 +68,10 @@ mod worker;
 
 use std::time::Duration;
 
+use sheaf_cluster_runtime::telemetry;
 use sheaf_coordinator::THREAD_STACK_BYTES;
 use sheaf_errors::ExitReason;
-use sheaf_registry::job_result::JobResult;
-use sheaf_runtime::telemetry;
+use sheaf_model_registry::job_result::JobResult;
 
 use crate::cli::{
     CliArgs, CliCommand, ClusterCommand, DataCommand, JobsCommand, ModelsCommand, OutputFormat, SchemaCommand, StoreCommand,
@@ -159,12 +159,12 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Steps(args) => reference::steps(&args),
         CliCommand::Checks(args) => reference::checks(&args),
         CliCommand::Metrics(args) => reference::metrics(&args),
-        CliCommand::Schema(SchemaCommand::Job) => print_json(&sheaf_job::file::schema()),
+        CliCommand::Schema(SchemaCommand::Job) => print_json(&sheaf_job_spec::file::schema()),
         CliCommand::Pki(command) => pki::pki(command),
         CliCommand::InspectionTask => block_on(inspection::run_task()),
-        CliCommand::DatabaseDriver => {
-            sheaf_adbc::serve().map(|()| ExitReason::Success).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))
-        }
+        CliCommand::DatabaseDriver => sheaf_data_adbc::serve()
+            .map(|()| ExitReason::Success)
+            .map_err(|e| CommandError::new(ExitReason::Failed, e.to_string())),
         CliCommand::CommandServer { marker } => command_server::serve(&marker),
         CliCommand::Init(args) => block_on(init::init(args)),
         CliCommand::Run(args) => block_on(run::run(args)),

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_learn_core::model_table::ModelTable;
-use sheaf_report::format::number;
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_report::format::number;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::print;
 use super::target::CommandTarget;

@@ -1,8 +1,8 @@
 //! Trust in the Python code of the models in a command's target.
 
-use sheaf_job::Job;
-use sheaf_registry::models::{ModelRecord, RegistryError};
-use sheaf_storage::stores::is_remote;
+use sheaf_data_storage::stores::is_remote;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::{ModelRecord, RegistryError};
 
 use crate::cli::PythonArgs;
 use crate::command::python::trust::{check_imported_code, list_model_references, refuse};

@@ -1,15 +1,15 @@
 //! Model registry commands: `sheaf models list`, `show`, `card` and `export`.
 
 use serde_json::{Value, json};
-use sheaf_dataflow::artifact::PythonProvenance;
+use sheaf_data_features::artifact::PythonProvenance;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job::TrainSpec;
+use sheaf_job_spec::TrainSpec;
 use sheaf_learn::model::Model;
 use sheaf_model_interop::{onnx, portable};
+use sheaf_model_registry::models::{ModelRecord, model_name};
+use sheaf_model_registry::profile::TrainingProfile;
 use sheaf_model_spec::user_code::FileBundle;
 use sheaf_numeric::canonical_json::hash_bytes;
-use sheaf_registry::models::{ModelRecord, model_name};
-use sheaf_registry::profile::TrainingProfile;
 
 use super::target::CommandTarget;
 use super::{print, print_json, print_raw, print_warning};
@@ -101,7 +101,7 @@ pub async fn render_card(target: &CommandTarget, reference: &str) -> Result<(Str
     manifest["inputs"] = json!(target.load_artifact(&record).await?.pipeline.inputs);
     let mut observations = target.read_observations(model_name(&model), super::monitor::MAX_PLOTTED_OBSERVATIONS).await?;
     observations.retain(|observation| observation.model == model);
-    let page = sheaf_report::html::render_model_card(&model, &manifest, &record.result, &observations);
+    let page = sheaf_model_report::html::render_model_card(&model, &manifest, &record.result, &observations);
     Ok((model, page))
 }
 

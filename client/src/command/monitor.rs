@@ -3,12 +3,12 @@
 //! Runs a job of the form `{model, tables, monitor}`, or shows the stored results (observations) of earlier runs.
 
 use serde_json::json;
-use sheaf_alerts::alert::WebhookAlert;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job::{Job, MonitorSpec};
-use sheaf_registry::job_result::JobResult;
-use sheaf_registry::models::{ModelRecord, model_name};
-use sheaf_report::content::monitoring;
+use sheaf_job_spec::{Job, MonitorSpec};
+use sheaf_model_alerts::alert::WebhookAlert;
+use sheaf_model_registry::job_result::JobResult;
+use sheaf_model_registry::models::{ModelRecord, model_name};
+use sheaf_model_report::content::monitoring;
 use sheaf_table_spec::TableSpec;
 
 use super::remote::UploadSources;

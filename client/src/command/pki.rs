@@ -7,10 +7,12 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
+use sheaf_cluster_runtime::auth::PeerRole;
+use sheaf_cluster_runtime::pki::{
+    CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, PkiError, write_atomically, write_new,
+};
+use sheaf_cluster_runtime::tls::{CertificateInfo, TlsError, fingerprint, read_certificates};
 use sheaf_errors::ExitReason;
-use sheaf_runtime::auth::PeerRole;
-use sheaf_runtime::pki::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, PkiError, write_atomically, write_new};
-use sheaf_runtime::tls::{CertificateInfo, TlsError, fingerprint, read_certificates};
 
 use crate::cli::OutputFormat;
 use crate::cli::pki::{AuthorityArgs, IssueArgs, PkiCommand, PkiInitArgs, PkiShowArgs, TokenArgs};

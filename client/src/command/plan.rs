@@ -2,17 +2,17 @@
 
 use std::path::PathBuf;
 
+use sheaf_cluster_requests::job_request::pin_now;
 use sheaf_coordinator::validate::{ValidatedJobPlan, ValidationSources, plan_job};
-use sheaf_dataflow::plan::preparation::PreparationSummary;
-use sheaf_dataset::plan::LimitBound;
+use sheaf_data_features::plan::preparation::PreparationSummary;
+use sheaf_data_shards::plan::LimitBound;
+use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, ExitReason};
+use sheaf_model_registry::models::ModelRegistry;
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 use sheaf_proto::v1;
-use sheaf_registry::models::ModelRegistry;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
-use sheaf_requests::job_request::pin_now;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::documents::DocumentStore;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 
 use super::python::{describe_module_memory, measure_module, pin_job};
 use super::remote::{RemoteCluster, UploadSources, parse_response};

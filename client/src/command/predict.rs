@@ -8,31 +8,31 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
+use sheaf_cluster_requests::job_request::{JobRequest, PredictRequest, pin_now};
 use sheaf_coordinator::driver::plan_chunks;
 use sheaf_coordinator::validate::table_versions::pin_table_versions;
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::error_limits::list_error_limit_jobs;
-use sheaf_dataflow::plan::plan;
-use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataflow::score::{pipeline_features, set_scoring_input, training_parse_options};
-use sheaf_dataflow::skew::SkewCounts;
-use sheaf_dataflow::write_scope::{WritingJob, record_read_files, report_overwritten_input};
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::error_limits::list_error_limit_jobs;
+use sheaf_data_features::plan::plan;
+use sheaf_data_features::reader::ShardReader;
+use sheaf_data_features::score::{pipeline_features, set_scoring_input, training_parse_options};
+use sheaf_data_features::skew::SkewCounts;
+use sheaf_data_features::write_scope::{WritingJob, record_read_files, report_overwritten_input};
+use sheaf_data_formats::database::scope::ExtractScope;
+use sheaf_data_output::StagedFile;
+use sheaf_data_output::files::{EncodedOutput, FileAssembler, FileDestination, FileLayout, FragmentTarget, copies_timestamps};
+use sheaf_data_storage::stores::is_remote;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_formats::database::scope::ExtractScope;
-use sheaf_job::{Job, PredictionDetails};
+use sheaf_job_spec::{Job, PredictionDetails};
+use sheaf_learn_statistics::drift::DriftCounts;
+use sheaf_model_registry::job_result::{JobResult, PhaseDuration};
+use sheaf_model_registry::models::{ModelRecord, ModelRegistry};
+use sheaf_model_registry::observation::MonitoringObservation;
+use sheaf_model_score::chunk::write_chunk;
+use sheaf_model_score::drift_monitor::{self, DriftMonitor};
 use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
-use sheaf_output::StagedFile;
-use sheaf_output::files::{EncodedOutput, FileAssembler, FileDestination, FileLayout, FragmentTarget, copies_timestamps};
-use sheaf_registry::job_result::{JobResult, PhaseDuration};
-use sheaf_registry::models::{ModelRecord, ModelRegistry};
-use sheaf_registry::observation::MonitoringObservation;
-use sheaf_requests::job_request::{JobRequest, PredictRequest, pin_now};
-use sheaf_score::chunk::write_chunk;
-use sheaf_score::drift_monitor::{self, DriftMonitor};
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_statistics::drift::DriftCounts;
-use sheaf_storage::stores::is_remote;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_table_spec::{LabelUse, TableFormat};
 
 use super::python::{LocalPython, check_imported_code, create_scope};
@@ -108,7 +108,7 @@ pub async fn predict(
         return report_outcome(&args, &target, predict_on_cluster(&args, request, cluster, &progress).await?);
     }
     // Only a coordinator changes the catalog.
-    let writes_table = request.destination.starts_with(sheaf_job::catalog::TABLE_SCHEME);
+    let writes_table = request.destination.starts_with(sheaf_job_spec::catalog::TABLE_SCHEME);
     roots.extend(output_root(&request.destination)?.filter(|_| !writes_table));
     let (store, mut options) = (target.local_store(), setup::store_options(target.local_store(), &roots)?);
     if let Some(workers) = args.workers.or(writes_table.then_some(1)) {
@@ -310,7 +310,7 @@ async fn predict_in_process(
     target.temporary_directory = scratch.to_string_lossy().into_owned();
     target.check(&execution.stores).await?;
     Box::pin(record_read_files(execution, &job, &job_plan, &mut target)).await?;
-    let output_spec = sheaf_score::scored_output(artifact, request, monitor.as_ref(), &job_plan.schema);
+    let output_spec = sheaf_model_score::scored_output(artifact, request, monitor.as_ref(), &job_plan.schema);
     // Check the schema of an existing Delta table before any rows are prepared.
     if target.is_delta_table(&execution.stores).await? {
         let columns = output_spec

@@ -7,14 +7,14 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_dataflow::preview::{self, FeaturePreview, PreviewError, PreviewSample, StageColumn};
-use sheaf_dataset::inspect::{self, TableInfo};
+use sheaf_data_features::preview::{self, FeaturePreview, PreviewError, PreviewSample, StageColumn};
+use sheaf_data_formats::database::scope::resolve_extract;
+use sheaf_data_shards::inspect::{self, TableInfo};
+use sheaf_data_storage::error::DataError;
 use sheaf_errors::ExecutionError;
-use sheaf_formats::database::scope::resolve_extract;
-use sheaf_job::Job;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
-use sheaf_storage::error::DataError;
+use sheaf_job_spec::Job;
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 use sheaf_table_spec::{JobParam, TableSpec};
 
 use crate::cli::{PreviewStage, PreviewStageArgs};
@@ -219,7 +219,7 @@ pub(super) fn is_job_file(path: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use sheaf_dataset::inspect::ColumnInfo;
+    use sheaf_data_shards::inspect::ColumnInfo;
     use sheaf_table_spec::TableFormat as FileFormat;
 
     use super::*;

@@ -4,20 +4,20 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_dataflow::data_profile::{
+use sheaf_cluster_requests::job_request::pin_now;
+use sheaf_data_features::data_profile::{
     ColumnHistogram, DataProfileOptions, DataProfileReport, DataProfiler, WeightedSummary, profiling_job,
 };
-use sheaf_dataset::inspect::{ColumnInfo, inspect_table};
+use sheaf_data_shards::inspect::{ColumnInfo, inspect_table};
+use sheaf_data_storage::stores::is_remote;
 use sheaf_errors::ExecutionError;
 use sheaf_errors::suggest::suggest_name;
-use sheaf_job::Job;
-use sheaf_job::file::parse_query_param;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
-use sheaf_requests::job_request::pin_now;
-use sheaf_sql::sql::select_all_sql;
-use sheaf_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
-use sheaf_storage::stores::is_remote;
+use sheaf_job_spec::Job;
+use sheaf_job_spec::file::parse_query_param;
+use sheaf_learn_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
+use sheaf_sql_planner::sql::select_all_sql;
 use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec, quote_identifier, quote_literal};
 
@@ -196,7 +196,7 @@ fn render_profile(data_profile: &DataProfileReport, target: Option<&str>, style:
     let mut out = format!("{} rows\n\n{}", format::count(data_profile.rows), table(style, &headers, &rows));
     if let Some(target) = target.filter(|_| !data_profile.target.is_empty()) {
         let headers = [("column", ColumnAlign::NoWrap), ("explained", ColumnAlign::Right), ("p-value", ColumnAlign::Right)];
-        let line = |association: &sheaf_dataflow::data_profile::TargetAssociation| {
+        let line = |association: &sheaf_data_features::data_profile::TargetAssociation| {
             vec![
                 association.column.clone(),
                 format::percent(association.explained_fraction),
@@ -302,7 +302,7 @@ fn format_value(column: &ColumnProfile, x: f64) -> String {
 
 /// Formats the three most frequent values with their percentages.
 fn top_values(column: &ColumnProfile) -> String {
-    let format_entry = |entry: &sheaf_statistics::profile::FrequentValue| {
+    let format_entry = |entry: &sheaf_learn_statistics::profile::FrequentValue| {
         let name = match &entry.value {
             ProfileValue::Number(x) => format_value(column, *x),
             ProfileValue::Text(text) => String::from_utf8_lossy(&text.0).into_owned(),

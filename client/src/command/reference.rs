@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 use sheaf_errors::ExitReason;
 use sheaf_errors::suggest::closest_name;
-use sheaf_job::reference::{self, CheckDefinition, KINDS, STEPS, StepDefinition, StepSyntax};
+use sheaf_job_spec::reference::{self, CheckDefinition, KINDS, STEPS, StepDefinition, StepSyntax};
 use sheaf_learn::metrics;
 use sheaf_learn::registry::{self, LearnerLookup, RegistryEntry};
+use sheaf_model_report::table::ColumnAlign;
 use sheaf_model_spec::parameter::ParameterSpec;
 use sheaf_model_spec::task::TASKS;
-use sheaf_report::table::ColumnAlign;
 
 use super::{print, print_json};
 use crate::cli::{MetricsArgs, OutputFormat, ReferenceArgs};

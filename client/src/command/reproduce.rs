@@ -5,15 +5,15 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use sheaf_dataflow::artifact::{ModelArtifact, PythonProvenance};
+use sheaf_data_features::artifact::{ModelArtifact, PythonProvenance};
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job::file::is_registry_name;
-use sheaf_job::{EvaluateSpec, Job, PublishSpec, WriteSpec};
+use sheaf_job_spec::file::is_registry_name;
+use sheaf_job_spec::{EvaluateSpec, Job, PublishSpec, WriteSpec};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::search::{SearchCandidate, SearchMethod};
+use sheaf_model_registry::job_result::PREPARED_ROWS;
+use sheaf_model_registry::models::ModelRecord;
 use sheaf_numeric::version::{NUMERIC_CHANGES, NUMERIC_VERSION};
-use sheaf_registry::job_result::PREPARED_ROWS;
-use sheaf_registry::models::ModelRecord;
 use sheaf_table_spec::table_version::split_flag_name;
 
 use super::python::check_imported_code;
@@ -82,7 +82,7 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
 }
 
 /// Returns the members of the ensemble if it was selected, and otherwise the best trial.
-fn list_winners(tune: &sheaf_registry::job_result::TuningSummary) -> Vec<SearchCandidate> {
+fn list_winners(tune: &sheaf_model_registry::job_result::TuningSummary) -> Vec<SearchCandidate> {
     let ensemble = tune.ensemble.as_ref().filter(|ensemble| ensemble.selected);
     let numbers = ensemble.map_or(vec![tune.best], |ensemble| ensemble.members.iter().map(|member| member.trial).collect());
     let trials = numbers.into_iter().filter_map(|number| tune.trials.iter().find(|trial| trial.trial == number));
@@ -98,7 +98,7 @@ pub async fn print_winner(args: WinnerArgs) -> Result<ExitReason, CommandError> 
     let text = std::fs::read_to_string(&args.file)
         .map_err(|e| CommandError::usage(format!("failed to read {}: {e}", args.file.display())))?;
     super::print_raw(
-        sheaf_job::file::render_winner(&text, &record.job, &list_winners(tune)).map_err(ExecutionError::from)?.trim_end(),
+        sheaf_job_spec::file::render_winner(&text, &record.job, &list_winners(tune)).map_err(ExecutionError::from)?.trim_end(),
     )
 }
 

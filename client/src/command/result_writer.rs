@@ -8,8 +8,8 @@ use std::path::Path;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use sheaf_dataset::query::DISPLAY_TEXT_KEY;
-use sheaf_report::format;
+use sheaf_data_shards::query::DISPLAY_TEXT_KEY;
+use sheaf_model_report::format;
 
 use crate::cli::RowFormat;
 use crate::error::CommandError;

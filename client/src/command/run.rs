@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_data_storage::stores::StoreOptions;
 use sheaf_errors::ExitReason;
-use sheaf_registry::job_result::JobResult;
-use sheaf_registry::observation::MonitoringObservation;
-use sheaf_report::html as report;
-use sheaf_requests::job_request::JobRequest;
-use sheaf_storage::stores::StoreOptions;
+use sheaf_model_registry::job_result::JobResult;
+use sheaf_model_registry::observation::MonitoringObservation;
+use sheaf_model_report::html as report;
 
 use super::python::pin_job;
 use super::scoring_input::table_roots;

@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::datatypes::SchemaRef;
 use futures::future::join_all;
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::score::StreamingScorer;
-use sheaf_job::{Job, PredictionDetails};
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::score::StreamingScorer;
+use sheaf_data_storage::stores::ObjectVersion;
+use sheaf_job_spec::{Job, PredictionDetails};
+use sheaf_model_registry::models::ModelRecord;
 use sheaf_model_spec::user_code::UserCodeRunner;
-use sheaf_registry::models::ModelRecord;
-use sheaf_storage::stores::ObjectVersion;
 use sheaf_table_spec::CsvOptions;
 
 use super::target::CommandTarget;

@@ -5,16 +5,16 @@
 
 use std::path::{Path, PathBuf};
 
-use sheaf_dataflow::forecast_calendar::read_survey;
-use sheaf_dataflow::local_prepare::prepare_locally;
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_cluster_requests::job_request::prepare_only;
+use sheaf_data_features::forecast_calendar::read_survey;
+use sheaf_data_features::local_prepare::prepare_locally;
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_data_storage::stores::is_remote;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job::Job;
-use sheaf_registry::models::ModelRecord;
-use sheaf_requests::job_request::prepare_only;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::stores::is_remote;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::ModelRecord;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_table_spec::forecast::SurveyPurpose;
 use sheaf_table_spec::{CONNECTION_SCHEME, JobParam, TableFormat, TableSpec};
 
@@ -113,7 +113,7 @@ pub async fn check_series(
     let Some((settings, survey_job)) = job.survey_settings().zip(job.survey_job(&SurveyPurpose::Check)) else {
         return Ok(Vec::new());
     };
-    let planned = sheaf_dataflow::plan::plan(&survey_job, execution, now_ns).await?;
+    let planned = sheaf_data_features::plan::plan(&survey_job, execution, now_ns).await?;
     let dataset = prepare_locally(&planned, execution, &scratch.join("survey").to_string_lossy()).await?;
     Ok(read_survey(dataset, &execution.stores).await?.list_warnings(settings).map_err(ExecutionError::from)?)
 }
@@ -140,10 +140,10 @@ pub fn table_roots(tables: &[(String, String)]) -> Result<Vec<PathBuf>, CommandE
 /// Returns the directory or object store prefix to allow for a path. A path that the user gave on the command line is
 /// allowed implicitly.
 pub fn implicit_root(path: &str) -> Option<PathBuf> {
-    if path.starts_with(CONNECTION_SCHEME) || path.starts_with(sheaf_job::catalog::TABLE_SCHEME) {
+    if path.starts_with(CONNECTION_SCHEME) || path.starts_with(sheaf_job_spec::catalog::TABLE_SCHEME) {
         return None;
     }
-    let path = sheaf_formats::iceberg::find_table_directory(path).unwrap_or(path);
+    let path = sheaf_data_formats::iceberg::find_table_directory(path).unwrap_or(path);
     // For a glob, only the part before the first wildcard determines the root.
     let literal_prefix = path.split(['*', '?', '[']).next().unwrap_or(path);
     if is_remote(path) {

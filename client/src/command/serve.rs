@@ -1,9 +1,9 @@
 //! Model serving: `sheaf serve` runs the HTTP prediction server in the foreground until it receives a shutdown signal.
 
+use sheaf_cluster_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_errors::ExitReason;
+use sheaf_model_serve::{ModelServer, ServeOptions};
 use sheaf_model_spec::user_code::{UserCodeRunner, UserCodeScope};
-use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
-use sheaf_serve::{ModelServer, ServeOptions};
 
 use super::coordinator::write_address;
 use super::python::{LocalPython, create_scope};

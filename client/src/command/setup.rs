@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use sheaf_data_storage::connections::{CONNECTIONS_VARIABLE, ConnectionConfig};
+use sheaf_data_storage::scratch::ScratchDir;
+use sheaf_data_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_remote};
 use sheaf_errors::{ExecutionError, ExitReason, JobError};
-use sheaf_job::file::{self, JobDiagnostic, JobFile, JobOverrides, JobSource};
-use sheaf_registry::models::ModelRegistry;
-use sheaf_storage::connections::{CONNECTIONS_VARIABLE, ConnectionConfig};
-use sheaf_storage::scratch::ScratchDir;
-use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_remote};
+use sheaf_job_spec::file::{self, JobDiagnostic, JobFile, JobOverrides, JobSource};
+use sheaf_model_registry::models::ModelRegistry;
 
 use super::diagnostics::{format_message, source_map};
 use crate::cli::{ClusterArgs, JobFileArgs, PythonArgs, StoreArgs};

@@ -4,11 +4,11 @@ use std::io::Read;
 
 use serde_json::json;
 use sheaf_errors::{ExitReason, JobError};
-use sheaf_job::sql_script::references::{find_paths, find_references};
-use sheaf_job::sql_script::session::{analyze_statement, find_parameters};
-use sheaf_spark::error::SparkSqlError;
-use sheaf_spark::syntax::tree;
-use sheaf_spark::translate::name_expression;
+use sheaf_job_spec::sql_script::references::{find_paths, find_references};
+use sheaf_job_spec::sql_script::session::{analyze_statement, find_parameters};
+use sheaf_sql_spark::error::SparkSqlError;
+use sheaf_sql_spark::syntax::tree;
+use sheaf_sql_spark::translate::name_expression;
 use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
 use sheaf_table_spec::{SqlDialect, SqlQuery};
 

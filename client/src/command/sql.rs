@@ -10,17 +10,17 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::Schema;
 use serde_json::json;
-use sheaf_dataset::query::wire::QueryResultDecoder;
+use sheaf_cluster_runtime::connect::{ClusterChannel, split_addresses};
+use sheaf_cluster_runtime::leader::is_not_leader;
+use sheaf_data_shards::query::wire::QueryResultDecoder;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job::sql_script::{ScriptStatement, parse_script};
+use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
-use sheaf_runtime::connect::{ClusterChannel, split_addresses};
-use sheaf_runtime::leader::is_not_leader;
-use sheaf_sql::functions::catalog::SqlFunctionInfo;
-use sheaf_sql::session::list_functions;
+use sheaf_sql_planner::functions::catalog::SqlFunctionInfo;
+use sheaf_sql_planner::session::list_functions;
 use sheaf_table_spec::table_change::ChangeCounts;
 use sheaf_table_spec::{SqlDialect, SqlQuery};
 use tonic::{Status, Streaming};
@@ -531,7 +531,7 @@ fn update_progress(phase: &PhaseTracker, update: &v1::QueryProgress) {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-    use sheaf_job::file::parse_query_param;
+    use sheaf_job_spec::file::parse_query_param;
     use sheaf_table_spec::JobParam;
 
     use super::*;

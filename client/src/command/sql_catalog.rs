@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use sheaf_job::Job;
-use sheaf_job::file::parse_query_param;
-use sheaf_job::sql_script::references::find_paths;
-use sheaf_job::sql_script::statements::CatalogStatement;
-use sheaf_job::sql_script::{ScriptStatement, parse_script};
+use sheaf_job_spec::Job;
+use sheaf_job_spec::file::parse_query_param;
+use sheaf_job_spec::sql_script::references::find_paths;
+use sheaf_job_spec::sql_script::statements::CatalogStatement;
+use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
 use sheaf_proto::v1;
 use sheaf_table_spec::{JobParam, SqlQuery, TableSpec};
 

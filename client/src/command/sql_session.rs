@@ -2,10 +2,10 @@
 //!
 //! The cluster keeps no state between statements, so each query is sent with the tables and views that it mentions.
 
-use sheaf_job::Job;
-use sheaf_job::sql_script::references::{find_references, is_same_name, qualify_references};
-use sheaf_job::sql_script::statements::{CatalogStatement, CreateTarget, ExistingObjectRule, ObjectKind, ShowStatement};
-use sheaf_job::sql_script::{ScriptStatement, parse_script};
+use sheaf_job_spec::Job;
+use sheaf_job_spec::sql_script::references::{find_references, is_same_name, qualify_references};
+use sheaf_job_spec::sql_script::statements::{CatalogStatement, CreateTarget, ExistingObjectRule, ObjectKind, ShowStatement};
+use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
 use sheaf_proto::v1;
 use sheaf_table_spec::sql_tokens::SqlTokens;
 use sheaf_table_spec::{SqlQuery, TableSpec, quote_identifier};

@@ -3,8 +3,8 @@
 use std::io::Read as _;
 
 use serde_json::json;
+use sheaf_cluster_runtime::auth::PeerRole;
 use sheaf_errors::ExitReason;
-use sheaf_runtime::auth::PeerRole;
 
 use super::coordinator::{ALLOW_HINT, load_contexts, save_context};
 use super::{print, print_json, setup};

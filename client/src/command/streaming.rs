@@ -11,15 +11,15 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
-use sheaf_dataflow::error_limits::find_error_limit;
-use sheaf_dataflow::features::FitError;
-use sheaf_dataflow::score::{StreamingScorer, WholeTable};
-use sheaf_dataflow::skew::SkewCounts;
+use sheaf_cluster_requests::job_request::{PredictRequest, pin_now};
+use sheaf_data_features::error_limits::find_error_limit;
+use sheaf_data_features::features::FitError;
+use sheaf_data_features::score::{StreamingScorer, WholeTable};
+use sheaf_data_features::skew::SkewCounts;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_requests::job_request::{PredictRequest, pin_now};
-use sheaf_score::model::may_use_current_time;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_statistics::drift::{DriftCounts, DriftSpec};
+use sheaf_learn_statistics::drift::{DriftCounts, DriftSpec};
+use sheaf_model_score::model::may_use_current_time;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_table_spec::CsvOptions;
 
 use super::result_writer::{ResultSummary, ResultWriter};
@@ -96,7 +96,7 @@ pub fn score_stdin(
     let rows = if let Some(plan) = model.plans.get(&key) {
         score_stream(&plan, &mut batches, &mut writer, *threads)?
     } else {
-        let mut scorer = sheaf_score::build_scorer(Arc::unwrap_or_clone(model.artifact), prediction);
+        let mut scorer = sheaf_model_score::build_scorer(Arc::unwrap_or_clone(model.artifact), prediction);
         scorer.drift.clone_from(drift_spec);
         let now_ns = setup::now_ns();
         let session = execution.create_session(now_ns);

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use serde_json::json;
+use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_proto::v1;
-use sheaf_requests::job_request::JobRequest;
 
 use super::diagnostics::{print_status, report_warning};
 use super::python::{check_remote_job, pin_job};

@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_job::Job;
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_storage::scratch::ScratchDir;
+use sheaf_job_spec::Job;
 use sheaf_model_interop::portable;
+use sheaf_model_registry::models::{AliasChange, AliasChangeReason, ModelRecord, ModelRegistry};
+use sheaf_model_registry::observation::{MonitoringObservation, ObservationLog};
+use sheaf_model_score::drift_monitor::store_observation;
 use sheaf_model_spec::user_code::UserCodeRunner;
-use sheaf_registry::models::{AliasChange, AliasChangeReason, ModelRecord, ModelRegistry};
-use sheaf_registry::observation::{MonitoringObservation, ObservationLog};
-use sheaf_requests::job_request::JobRequest;
-use sheaf_score::drift_monitor::store_observation;
-use sheaf_storage::scratch::ScratchDir;
 
 use super::python::check_remote_job;
 use super::remote::{RemoteCluster, UploadSources, format_cluster_flags, parse_response};

@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal as _;
 
+use sheaf_cluster_runtime::connect::FailoverOptions;
 use sheaf_errors::ExitReason;
-use sheaf_runtime::connect::FailoverOptions;
 
 use super::{block_on, print, print_json};
 use crate::cli::{OutputFormat, TopArgs};

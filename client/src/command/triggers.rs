@@ -1,10 +1,10 @@
 //! Scheduled and event-driven jobs: `sheaf triggers add`, `list`, `show` and `remove`.
 
 use serde_json::{Value, json};
+use sheaf_cluster_requests::trigger::{JobTemplate, JobTrigger, TriggerCondition, TriggerStatus};
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_proto::v1::trigger_service_client::TriggerServiceClient;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
-use sheaf_requests::trigger::{JobTemplate, JobTrigger, TriggerCondition, TriggerStatus};
 use tonic::metadata::AsciiMetadataValue;
 
 use super::python::{check_remote_job, pin_job};

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use sheaf_data_storage::scratch::ScratchDir;
+use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::ExecutionError;
-use sheaf_storage::scratch::ScratchDir;
-use sheaf_storage::stores::{StoreRegistry, is_remote};
 
 use super::setup;
 use crate::error::CommandError;

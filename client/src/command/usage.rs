@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use sheaf_errors::ExitReason;
+use sheaf_model_report::table::ColumnAlign::{Left, NoWrap, Right};
 use sheaf_proto::v1;
-use sheaf_report::table::ColumnAlign::{Left, NoWrap, Right};
 
 use super::print_result;
 use crate::cli::UsageArgs;

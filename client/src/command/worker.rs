@@ -6,13 +6,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use sheaf_cluster::autoscale::ORPHAN_TIMEOUT;
+use sheaf_cluster_runtime::connect::{ConnectionTarget, join_with_retry};
+use sheaf_cluster_runtime::pki::{JOIN_TOKEN_VARIABLE, write_new};
+use sheaf_cluster_runtime::secret::SECRET_VARIABLE;
+use sheaf_cluster_scheduler::autoscale::ORPHAN_TIMEOUT;
+use sheaf_data_storage::scratch::ScratchDir;
+use sheaf_data_storage::stores::StoreOptions;
 use sheaf_errors::ExitReason;
-use sheaf_runtime::connect::{ConnectionTarget, join_with_retry};
-use sheaf_runtime::pki::{JOIN_TOKEN_VARIABLE, write_new};
-use sheaf_runtime::secret::SECRET_VARIABLE;
-use sheaf_storage::scratch::ScratchDir;
-use sheaf_storage::stores::StoreOptions;
 use sheaf_worker::{WorkerExit, WorkerOptions};
 
 use super::{block_on, setup};

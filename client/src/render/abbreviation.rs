@@ -1,6 +1,6 @@
 //! Short forms of IDs and times, for listings.
 
-use sheaf_report::format;
+use sheaf_model_report::format;
 
 /// Number of characters that a listing keeps from the start and from the end of a long string.
 ///

@@ -1,7 +1,7 @@
 //! Text output of the access control commands, which shows selected keys of their JSON output.
 
 use serde_json::Value;
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::{OutputStyle, key_value_list, table};
 

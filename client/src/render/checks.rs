@@ -3,12 +3,12 @@
 //! Renders the optional `checks` field of a job result, for the terminal summary of a job.
 
 use serde_json::{Value, json};
-use sheaf_job::CheckSeverity;
-use sheaf_job::checks::outcome::CheckOutcome;
-use sheaf_registry::job_result::JobResult;
-use sheaf_report::content::json_access::display_value;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
+use sheaf_job_spec::CheckSeverity;
+use sheaf_job_spec::checks::outcome::CheckOutcome;
+use sheaf_model_registry::job_result::JobResult;
+use sheaf_model_report::content::json_access::display_value;
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::{OutputStyle, StatusMark, tables, wrap};
 use crate::render::tables::section;

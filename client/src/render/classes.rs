@@ -6,10 +6,10 @@
 //! The data comes from the optional `classes` and `confusion` fields of the job result, which are keyed by data split.
 
 use sheaf_learn::metrics::ClassMetrics;
-use sheaf_registry::job_result::{JobResult, PerSplit};
-use sheaf_report::content::json_access::format_optional;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_registry::job_result::{JobResult, PerSplit};
+use sheaf_model_report::content::json_access::format_optional;
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::{OutputStyle, tables};
 

@@ -1,10 +1,10 @@
 //! Model comparison: the output of `sheaf models compare`.
 
 use serde_json::Value;
-use sheaf_report::content::analysis;
-use sheaf_report::content::json_access::{count, entries, list, number, text};
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_report::content::analysis;
+use sheaf_model_report::content::json_access::{count, entries, list, number, text};
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::{OutputStyle, tables, titled_table};
 

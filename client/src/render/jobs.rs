@@ -1,9 +1,9 @@
 //! Job listings, job details and log lines, as shown by `sheaf jobs`.
 
+use sheaf_model_registry::job_result::{JobResult, PhaseTiming};
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 use sheaf_proto::v1;
-use sheaf_registry::job_result::{JobResult, PhaseTiming};
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
 
 use super::escape::escape_message;
 use super::queries::{running_stage_summary, stage_section};

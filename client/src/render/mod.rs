@@ -123,7 +123,7 @@ fn wrap(text: &str, width: usize, indent: usize) -> String {
 
 /// Parses a job result that a test wrote with `json!`.
 #[cfg(test)]
-fn parse_result(value: serde_json::Value) -> sheaf_registry::job_result::JobResult {
+fn parse_result(value: serde_json::Value) -> sheaf_model_registry::job_result::JobResult {
     serde_json::from_value(value).expect("the test's job result is well-formed")
 }
 

@@ -1,11 +1,11 @@
 //! Model registry output for `sheaf models list` and `sheaf models show`.
 
 use serde_json::Value;
-use sheaf_registry::job_result::JobResult;
-use sheaf_report::content::json_access::{count, display_value, entries, list, number, text};
-use sheaf_report::content::lineage::{format_exact, labeled_values, lineage_properties};
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_registry::job_result::JobResult;
+use sheaf_model_report::content::json_access::{count, display_value, entries, list, number, text};
+use sheaf_model_report::content::lineage::{format_exact, labeled_values, lineage_properties};
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::{OutputStyle, classes, plot, profile, report, tables, titled_table};
 
@@ -71,7 +71,7 @@ pub fn model_card(manifest: &Value, result: &JobResult, style: &OutputStyle) -> 
     let (class_metrics, confusion) = (classes::per_class_metrics(result, style), classes::confusion_matrix(result, style));
     let sections = [
         Some(title),
-        sheaf_report::content::analysis::leaderboard(result).map(|table| titled_table::render(&table, style)),
+        sheaf_model_report::content::analysis::leaderboard(result).map(|table| titled_table::render(&table, style)),
         metrics,
         class_metrics,
         confusion,
@@ -95,8 +95,8 @@ fn model_properties(manifest: &Value, result: &JobResult, style: &OutputStyle) -
     let params = manifest.get("parameters").filter(|p| p.is_object()).map(format_exact).filter(|p| !p.is_empty());
     properties.push(("params".to_owned(), params.unwrap_or_else(|| "all defaults".to_owned())));
     properties.extend(classes::class_names(result).map(|names| ("classes".to_owned(), names)));
-    properties.extend(sheaf_report::content::analysis::decision_properties(result));
-    properties.extend(sheaf_report::content::analysis::prediction_interval_properties(result));
+    properties.extend(sheaf_model_report::content::analysis::decision_properties(result));
+    properties.extend(sheaf_model_report::content::analysis::prediction_interval_properties(result));
     let aliases: Vec<String> = list(manifest, "aliases").iter().map(display_value).collect();
     if !aliases.is_empty() {
         properties.push(("aliases".to_owned(), aliases.join(", ")));

@@ -1,9 +1,9 @@
 //! Training data profile: one line per column with its missing values, distinct count and typical values.
 
 use serde_json::Value;
-use sheaf_report::content::json_access::{count, list, text};
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_report::content::json_access::{count, list, text};
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::{OutputStyle, tables};
 
@@ -70,7 +70,7 @@ fn format_top_values(column: &Value) -> String {
         let percentage = format::percent(count(value, "rows").unwrap_or(0) as f64 / sampled);
         let name = value.get("value").map(|value| match value.as_f64() {
             Some(number) => format_typed_value(number, column),
-            None => sheaf_report::content::json_access::display_value(value),
+            None => sheaf_model_report::content::json_access::display_value(value),
         });
         format!("{} {percentage}", name.unwrap_or_default())
     };

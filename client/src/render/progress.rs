@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
-use sheaf_report::format;
+use sheaf_model_report::format;
 
 use super::escape::{escape_message, escape_value};
 use super::{OutputStyle, plot};

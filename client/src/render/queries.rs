@@ -4,9 +4,9 @@
 //! `asker` is the authenticated identity that submitted it, and a stage's `does` lists its operators.
 
 use serde_json::{Value, json};
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 use sheaf_proto::v1;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
 
 use super::escape::escape_message;
 use super::{OutputStyle, StatusMark, key_value_list, table};

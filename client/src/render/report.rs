@@ -7,15 +7,17 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use sheaf_registry::job_result::{FoldMetric, JobResult, LimitResult, MetricValues, PREPARED_ROWS, ResultState, SCORED_ROWS};
-use sheaf_report::content::analysis::{
+use sheaf_model_registry::job_result::{
+    FoldMetric, JobResult, LimitResult, MetricValues, PREPARED_ROWS, ResultState, SCORED_ROWS,
+};
+use sheaf_model_report::content::analysis::{
     self, confidence_interval_tables, decision_properties, permutation_importance_table, slice_and_fairness_tables,
 };
-use sheaf_report::content::json_access::format_optional;
-use sheaf_report::content::monitoring::{describe_threshold, drift_tables};
-use sheaf_report::content::regression_summary::summary_tables;
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_report::content::json_access::format_optional;
+use sheaf_model_report::content::monitoring::{describe_threshold, drift_tables};
+use sheaf_model_report::content::regression_summary::summary_tables;
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::escape::escape_value;
 use super::{OutputStyle, StatusMark, checks, classes, plot, tables, titled_table, wrap};

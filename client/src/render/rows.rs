@@ -3,7 +3,7 @@
 //! Numbers and timestamps are never truncated. Columns that do not fit are listed below the table. Control characters
 //! are escaped, so that data cannot move the cursor.
 
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::escape::escape_value;
 use super::{OutputStyle, tables, wrap};

@@ -1,7 +1,7 @@
 //! Borderless text tables, laid out with `comfy_table` to fit the output width, and aligned key-value lists.
 
 use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, presets};
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::OutputStyle;
 use super::escape::{escape_message, escape_value};

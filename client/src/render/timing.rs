@@ -9,9 +9,9 @@
 //! * `waited_for {number: seconds}`, the time spent waiting for each straggler
 //! * `steps {count, wall_s, broadcast_s, compute_s, update_s, overhead_s}`
 
-use sheaf_registry::job_result::{PhaseTiming, WorkerSkew, WorkerTiming};
-use sheaf_report::format;
-use sheaf_report::table::ColumnAlign;
+use sheaf_model_registry::job_result::{PhaseTiming, WorkerSkew, WorkerTiming};
+use sheaf_model_report::format;
+use sheaf_model_report::table::ColumnAlign;
 
 use super::{OutputStyle, tables, wrap};
 

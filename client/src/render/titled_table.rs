@@ -1,6 +1,6 @@
 //! Terminal layout of a table with a title.
 
-use sheaf_report::table::{ColumnAlign, TitledTable};
+use sheaf_model_report::table::{ColumnAlign, TitledTable};
 
 use super::tables::table;
 use super::{OutputStyle, wrap};

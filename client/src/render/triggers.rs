@@ -2,15 +2,15 @@
 //!
 //! A trigger submits a job whenever its condition is met. Each such occasion is a firing.
 
-use sheaf_report::table::ColumnAlign::{Left, NoWrap, Right};
-use sheaf_report::table::TitledTable;
-use sheaf_requests::trigger::{TriggerFiring, TriggerStatus};
+use sheaf_cluster_requests::trigger::{TriggerFiring, TriggerStatus};
+use sheaf_model_report::table::ColumnAlign::{Left, NoWrap, Right};
+use sheaf_model_report::table::TitledTable;
 
 use super::{OutputStyle, key_value_list, titled_table};
 
 /// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp.
 fn format_time(ms: i64) -> String {
-    sheaf_storage::timestamp::format_rfc3339(ms.saturating_mul(1_000_000))
+    sheaf_data_storage::timestamp::format_rfc3339(ms.saturating_mul(1_000_000))
 }
 
 fn firing_state(firing: &TriggerFiring) -> String {

@@ -1,13 +1,13 @@
 //! Machine-readable row formats, written with the Arrow and Parquet crates.
 //!
-//! Parquet and Arrow IPC hold the rows unchanged. [`sheaf_output::text_rows`] describes JSON and CSV.
+//! Parquet and Arrow IPC hold the rows unchanged. [`sheaf_data_output::text_rows`] describes JSON and CSV.
 
 use std::io::Write;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::ipc::writer::StreamWriter;
-use sheaf_output::text_rows::{TextFormat, TextRowWriter};
+use sheaf_data_output::text_rows::{TextFormat, TextRowWriter};
 
 use super::parallel_parquet::ParallelParquetWriter;
 use super::write_error;

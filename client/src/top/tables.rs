@@ -2,8 +2,8 @@
 
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
+use sheaf_model_report::format;
 use sheaf_proto::v1;
-use sheaf_report::format;
 
 use super::screen::ScreenState;
 use super::snapshot::{ActivityTimes, JobRow, LogRow, WorkerRow};

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::id::Millis;
-use sheaf_cluster::replicated_state::ClusterLogEntry;
+use sheaf_cluster_scheduler::id::Millis;
+use sheaf_cluster_scheduler::replicated_state::ClusterLogEntry;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use tracing::warn;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_consensus::RaftNode;
-use sheaf_runtime::auth::{AuthenticatedPeer, PeerRole};
+use sheaf_cluster_consensus::RaftNode;
+use sheaf_cluster_runtime::auth::{AuthenticatedPeer, PeerRole};
 use tonic::{Request, Status};
 
 use super::entries::{KeyValues, internal_status};
@@ -143,7 +143,7 @@ fn check_access_remains(entries: &KeyValues, token: &TokenRecord, grants: &RoleG
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_cluster::id::Millis;
+    use sheaf_cluster_scheduler::id::Millis;
     use tonic::Code;
 
     use super::*;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
+use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_errors::{ExecutionError, record_format};
 use tonic::Status;
 

@@ -118,7 +118,7 @@ pub(super) fn check_user_name(user: &str) -> Result<(), Status> {
             "invalid user name; use 1 to {MAX_USER_BYTES} letters, digits, `-`, `_`, `.`, `@` and `+`"
         )));
     }
-    if user == sheaf_runtime::auth::SECRET_HOLDER_NAME {
+    if user == sheaf_cluster_runtime::auth::SECRET_HOLDER_NAME {
         return Err(Status::invalid_argument(format!("the user name `{user}` stands for the cluster's secret; choose another")));
     }
     Ok(())

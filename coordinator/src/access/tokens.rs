@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::id::Millis;
+use sheaf_cluster_scheduler::id::Millis;
 use sheaf_errors::ExecutionError;
 use tonic::Status;
 

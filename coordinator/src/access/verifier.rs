@@ -4,10 +4,10 @@
 //! replica may lag behind. It therefore rejects only a token that it knows to be revoked or expired, and redirects every
 //! other caller that it cannot accept to the leader.
 
-use sheaf_consensus::{Leadership, RaftNode};
-use sheaf_runtime::api_token::ApiToken;
-use sheaf_runtime::auth::{TokenAccess, TokenVerifier, VerifiedToken};
-use sheaf_runtime::leader::not_leader_status;
+use sheaf_cluster_consensus::{Leadership, RaftNode};
+use sheaf_cluster_runtime::api_token::ApiToken;
+use sheaf_cluster_runtime::auth::{TokenAccess, TokenVerifier, VerifiedToken};
+use sheaf_cluster_runtime::leader::not_leader_status;
 use tonic::{Extensions, Status};
 
 use super::caller::Caller;

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use sheaf_alerts::alert::WebhookAlert;
-use sheaf_alerts::webhook::DeliveryError;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
-use sheaf_registry::observation::ObservationLog;
+use sheaf_model_alerts::alert::WebhookAlert;
+use sheaf_model_alerts::webhook::DeliveryError;
+use sheaf_model_registry::observation::ObservationLog;
 use tokio::sync::Mutex;
 use tracing::{error, info};
 

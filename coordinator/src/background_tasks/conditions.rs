@@ -5,15 +5,15 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::id::{JobId, Millis};
-use sheaf_cluster::replicated_state::{JobOutcome, JobState};
+use sheaf_cluster_requests::trigger::{JobTrigger, TriggerCondition};
+use sheaf_cluster_scheduler::id::{JobId, Millis};
+use sheaf_cluster_scheduler::replicated_state::{JobOutcome, JobState};
+use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_data_storage::timestamp::format_rfc3339;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_model_registry::models::model_name;
+use sheaf_model_registry::observation::ObservationLog;
 use sheaf_numeric::canonical_json::hash_bytes;
-use sheaf_registry::models::model_name;
-use sheaf_registry::observation::ObservationLog;
-use sheaf_requests::trigger::{JobTrigger, TriggerCondition};
-use sheaf_storage::stores::StoreRegistry;
-use sheaf_storage::timestamp::format_rfc3339;
 
 use super::schedule::CronSchedule;
 use crate::clock::now;

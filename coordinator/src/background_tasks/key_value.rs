@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sheaf_cluster::replicated_state::ClusterLogEntry;
+use sheaf_cluster_scheduler::replicated_state::ClusterLogEntry;
 use sheaf_errors::{ExecutionError, record_format};
 
 use crate::clock::now;

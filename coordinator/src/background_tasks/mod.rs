@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use sheaf_alerts::webhook::AlertWebhook;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
+use sheaf_model_alerts::webhook::AlertWebhook;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tracing::{info, warn};

@@ -45,7 +45,7 @@ mod tests {
     fn next_three_times(cron: &str, from: &str) -> Vec<String> {
         let (schedule, from) = (CronSchedule::new(cron, "Europe/Berlin").unwrap(), DateTime::parse_from_rfc3339(from).unwrap());
         let times = std::iter::successors(schedule.next_after(from.timestamp_millis()), |time| schedule.next_after(*time));
-        times.take(3).map(|ms| sheaf_storage::timestamp::format_rfc3339(ms * 1_000_000)[5..16].to_owned()).collect()
+        times.take(3).map(|ms| sheaf_data_storage::timestamp::format_rfc3339(ms * 1_000_000)[5..16].to_owned()).collect()
     }
 
     #[test]

@@ -7,9 +7,9 @@
 //! A trigger's job and its owner are never taken from the copy, because more users can write to a store than to the log.
 
 use serde::{Deserialize, Serialize};
+use sheaf_cluster_requests::trigger::{FiringState, TriggerCondition, TriggerFiring};
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::ExecutionError;
-use sheaf_requests::trigger::{FiringState, TriggerCondition, TriggerFiring};
-use sheaf_storage::json_store::JsonStore;
 
 use super::conditions::{TriggerCursor, corrupt_file_error};
 

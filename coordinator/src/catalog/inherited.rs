@@ -6,12 +6,12 @@
 use std::io;
 use std::path::Path;
 
+use sheaf_data_formats::hive_paths::parse_partition_segments;
+use sheaf_data_formats::types::ColumnSpec;
+use sheaf_data_output::FILES_MARKER;
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::ExecutionError;
-use sheaf_formats::hive_paths::parse_partition_segments;
-use sheaf_formats::types::ColumnSpec;
-use sheaf_job::catalog::DEFAULT_DATABASE;
-use sheaf_output::FILES_MARKER;
-use sheaf_storage::json_store::JsonStore;
+use sheaf_job_spec::catalog::DEFAULT_DATABASE;
 use sheaf_table_spec::TableFormat;
 
 use super::state::{CatalogObject, CatalogState, CatalogTable, TableOwnership, is_valid_name, qualify};

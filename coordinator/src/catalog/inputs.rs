@@ -4,13 +4,13 @@
 //! catalog's. One that nobody knows is left to the planner, which reports it with its position.
 
 use futures::future::BoxFuture;
+use sheaf_data_formats::types::ColumnSpec;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_formats::types::ColumnSpec;
-use sheaf_job::Job;
-use sheaf_job::catalog::{CatalogSettings, TABLE_SCHEME};
-use sheaf_job::sql_script::references::{find_references, is_same_name, qualify_references};
-use sheaf_registry::models::ModelRegistry;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_job_spec::Job;
+use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
+use sheaf_job_spec::sql_script::references::{find_references, is_same_name, qualify_references};
+use sheaf_model_registry::models::ModelRegistry;
 use sheaf_table_spec::{PREPARED, SqlDialect, SqlQuery, TableFormat, TableSpec};
 
 use super::columns::select_no_rows;

@@ -4,15 +4,15 @@
 
 use arrow_schema::Schema;
 use serde::{Deserialize, Serialize};
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_requests::transfer::UPLOADS_DIR;
+use sheaf_data_formats::delta::write::read_definition;
+use sheaf_data_storage::json_store::join;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
-use sheaf_formats::delta::write::read_definition;
-use sheaf_job::catalog::{CatalogSettings, TABLE_SCHEME};
-use sheaf_job::sql_script::statements::{ExistingObjectRule, ObjectKind};
-use sheaf_requests::job_request::JobRequest;
-use sheaf_requests::transfer::UPLOADS_DIR;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_sql::open_table::open_table;
-use sheaf_storage::json_store::join;
+use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
+use sheaf_job_spec::sql_script::statements::{ExistingObjectRule, ObjectKind};
+use sheaf_sql_planner::execution_context::ExecutionContext;
+use sheaf_sql_planner::open_table::open_table;
 use sheaf_table_spec::sql_tokens::SqlTokens;
 use sheaf_table_spec::table_change::changed_table;
 use sheaf_table_spec::{SparkOutput, SqlQuery, TableFormat, TableSpec, WriteMode, WriteOptions};
@@ -268,7 +268,7 @@ impl CatalogWrite {
     }
 
     /// Returns whether a job reads the table as the view without rows that stands for one without files.
-    pub fn was_read_empty(&self, job: &sheaf_job::Job) -> bool {
+    pub fn was_read_empty(&self, job: &sheaf_job_spec::Job) -> bool {
         let no_rows = Some(super::columns::select_no_rows(&self.table.columns));
         job.tables.iter().any(|view| view.sql == no_rows && qualify(&view.name, self.settings.current_database()) == self.name)
     }

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataset::query::JOB_PATH;
+use sheaf_data_formats::types::ColumnSpec;
+use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::JobError;
 use sheaf_errors::suggest::suggest_name;
-use sheaf_formats::types::ColumnSpec;
-use sheaf_job::catalog::DEFAULT_DATABASE;
-use sheaf_job::sql_script::statements::{DropStatement, ExistingObjectRule, ObjectKind};
+use sheaf_job_spec::catalog::DEFAULT_DATABASE;
+use sheaf_job_spec::sql_script::statements::{DropStatement, ExistingObjectRule, ObjectKind};
 use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
 
 /// The qualifier of the names in a stored view, which keeps a query's own tables from hiding them.

@@ -11,12 +11,12 @@
 //! A Parquet table is replaced in its directory. The new definition is recorded first, and counts from the moment at which the
 //! directory has the commit marker of its run. A writer that dies therefore never leaves new files with old columns.
 
+use sheaf_data_output::{MARKER, OutputMarker};
+use sheaf_data_storage::json_store::{JsonStore, join};
+use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::catalog::{CatalogSettings, DEFAULT_DATABASE};
-use sheaf_output::{MARKER, OutputMarker};
-use sheaf_registry::versioned::{VersionedRecord, read_versioned};
-use sheaf_storage::json_store::{JsonStore, join};
-use sheaf_storage::stores::{StoreRegistry, is_remote};
+use sheaf_job_spec::catalog::{CatalogSettings, DEFAULT_DATABASE};
+use sheaf_model_registry::versioned::{VersionedRecord, read_versioned};
 use sheaf_table_spec::TableFormat;
 
 use super::inherited;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use sheaf_cluster::id::JobId;
-use sheaf_registry::models::ModelRegistry;
-use sheaf_storage::documents::DocumentStore;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_data_storage::documents::DocumentStore;
+use sheaf_model_registry::models::ModelRegistry;
 
 use super::CoordinatorContext;
 use crate::plan_cache::JobPlanCache;

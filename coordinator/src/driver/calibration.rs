@@ -4,16 +4,16 @@
 //! cross-validation, the pooled out-of-fold predictions.
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
 use sheaf_learn::decision::scores::ScoreDistribution;
 use sheaf_learn::decision::threshold::{ChosenThreshold, ThresholdCriterion};
 use sheaf_learn::decision::{DEFAULT_THRESHOLD, with_calibration_and_threshold};
 use sheaf_learn_core::shard::DataSplit;
+use sheaf_model_registry::job_result::DecisionRule;
 use sheaf_numeric::partial::MergeablePartial as _;
-use sheaf_registry::job_result::DecisionRule;
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData};

@@ -16,13 +16,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::id::{JobId, StageId};
-use sheaf_cluster::replicated_state::{CheckpointLocation, CheckpointRecord, ClusterLogEntry, MAX_INLINE_CHECKPOINT_BYTES};
+use sheaf_cluster_scheduler::id::{JobId, StageId};
+use sheaf_cluster_scheduler::replicated_state::{
+    CheckpointLocation, CheckpointRecord, ClusterLogEntry, MAX_INLINE_CHECKPOINT_BYTES,
+};
+use sheaf_data_storage::documents::join;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_numeric::version::NUMERIC_VERSION;
-use sheaf_storage::documents::join;
 use tokio::sync::watch;
 use tracing::warn;
 

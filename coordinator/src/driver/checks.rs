@@ -3,17 +3,17 @@
 //! The driver first prepares any other tables that the checks read. It then computes the statistics, evaluates each
 //! check, and fetches example rows for failed checks.
 
-use sheaf_dataflow::checks::{self, CheckContext, CheckSource, PlannedChecks};
-use sheaf_dataflow::error_limits::list_error_limit_jobs;
-use sheaf_dataflow::plan::plan;
-use sheaf_dataflow::time_quantiles;
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::checks::{self, CheckContext, CheckSource, PlannedChecks};
+use sheaf_data_features::error_limits::list_error_limit_jobs;
+use sheaf_data_features::plan::plan;
+use sheaf_data_features::time_quantiles;
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::checks::no_look_ahead::LookAheadCheck;
-use sheaf_job::checks::outcome::CheckOutcome;
-use sheaf_job::{CheckSeverity, Job};
-use sheaf_statistics::examples::ExamplesOutput;
+use sheaf_job_spec::checks::no_look_ahead::LookAheadCheck;
+use sheaf_job_spec::checks::outcome::CheckOutcome;
+use sheaf_job_spec::{CheckSeverity, Job};
+use sheaf_learn_statistics::examples::ExamplesOutput;
 
 use super::{DatasetRole, JobDriver, phases};
 

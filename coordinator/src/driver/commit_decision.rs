@@ -5,8 +5,8 @@
 //! decision is logged, the commit is completed, by the next leader if necessary: stop commands wait until the job
 //! begins other work. A late write of a deposed leader can therefore only repeat a step that the job takes anyway.
 
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_errors::ExecutionError;
 use tokio::sync::{oneshot, watch};
 

@@ -6,14 +6,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::replicated_state::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
+use sheaf_data_storage::documents::join;
+use sheaf_data_storage::gc_roots::{ROOTS_FILE, RUNNING_FILE};
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind, truncate_message};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_storage::documents::join;
-use sheaf_storage::gc_roots::{ROOTS_FILE, RUNNING_FILE};
 use tracing::{error, info, warn};
 
 use super::DriverOutput;

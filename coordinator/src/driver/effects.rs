@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sheaf_output::OutputCommitter;
+use sheaf_data_output::OutputCommitter;
 
 /// The effects of one job. Clones share them.
 ///

@@ -1,12 +1,12 @@
 //! The evaluation phase: computes a model's metrics on each data split.
 
 use serde_json::{Value, json};
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_dataset::Dataset;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::pipeline::FitRequest;
+use sheaf_data_shards::Dataset;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
 use sheaf_learn::metrics::{MetricsOutput, find_secondary_task};
 use sheaf_learn::model::packed::PackedModel;
 use sheaf_learn_core::program::ProgramSpec;

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use sheaf_dataflow::custom_metrics::CustomMetricPlan;
-use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest};
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::custom_metrics::CustomMetricPlan;
+use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::pipeline::{FeaturePipeline, FitRequest};
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{Job, TrainSpec};
+use sheaf_job_spec::{Job, TrainSpec};
 use sheaf_learn::decision::scores;
 use sheaf_learn::metrics::model_assessment::{self, AssessmentSpec};
 use sheaf_learn::model::Model;

@@ -3,10 +3,10 @@
 //! The job's rows are prepared and checked, and the model is evaluated, monitored or used for scoring. Nothing is
 //! trained or published.
 
-use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
-use sheaf_registry::job_result::{ModelIdentity, ResultState};
-use sheaf_score::existing_model_job::ExistingModelJob;
+use sheaf_model_registry::job_result::{ModelIdentity, ResultState};
+use sheaf_model_score::existing_model_job::ExistingModelJob;
 
 use super::checks::enforce_error_limits;
 use super::evaluation_requests::EvaluationData;

@@ -2,12 +2,12 @@
 //! features.
 
 use serde_json::json;
-use sheaf_dataflow::custom_metrics::CustomMetricPlan;
-use sheaf_dataflow::encoding::AuxiliaryColumn;
-use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_data_features::custom_metrics::CustomMetricPlan;
+use sheaf_data_features::encoding::AuxiliaryColumn;
+use sheaf_data_features::pipeline::FeaturePipeline;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::{ExplanationSpec, Job};
+use sheaf_job_spec::{ExplanationSpec, Job};
 use sheaf_learn::explain::dependence::{self, PartialDependence, partial_dependence};
 use sheaf_learn::explain::feature_group::FeatureGroup;
 use sheaf_learn::explain::sample::{self, RowSample};
@@ -17,8 +17,8 @@ use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, C
 use sheaf_learn::model::Model;
 use sheaf_learn::model::packed::PackedModel;
 use sheaf_learn_core::shard::DataSplit;
+use sheaf_model_registry::job_result::{ModelExplanation, PermutationImportance};
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_registry::job_result::{ModelExplanation, PermutationImportance};
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};

@@ -4,12 +4,12 @@
 //! rejects a schema that has changed for the worse, and gives the fingerprints against which later phases verify their plans.
 
 use serde::{Deserialize, Serialize};
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_data_formats::database::query::is_database_table;
+use sheaf_data_formats::database::scope::{ExtractScope, TableExtract};
 use sheaf_errors::ExecutionError;
-use sheaf_formats::database::query::is_database_table;
-use sheaf_formats::database::scope::{ExtractScope, TableExtract};
-use sheaf_registry::job_result::DatabaseExtract;
-use sheaf_requests::job_request::JobRequest;
-use sheaf_score::existing_model_job::ExistingModelJob;
+use sheaf_model_registry::job_result::DatabaseExtract;
+use sheaf_model_score::existing_model_job::ExistingModelJob;
 
 use super::JobDriver;
 use crate::context::JobSizeEstimate;

@@ -2,7 +2,7 @@
 //! prediction intervals cover too few test rows.
 
 use serde_json::Value;
-use sheaf_job::{Job, TrainSpec};
+use sheaf_job_spec::{Job, TrainSpec};
 use sheaf_learn::metrics::INTERVAL_COVERAGE;
 use sheaf_learn::model::Model;
 use sheaf_model_spec::task::PredictionTask;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter};
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::pipeline::{FeaturePipeline, FitRequest, PipelineFitter};
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{Job, TrainSpec};
+use sheaf_job_spec::{Job, TrainSpec};
 use sheaf_learn::algorithms::glm::summary;
 use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::algorithms::warm_start;
@@ -19,7 +19,7 @@ use sheaf_learn::model::{FitResult, Model};
 use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_learn_core::program::ProgramSpec;
-use sheaf_registry::job_result::TrainingSummary;
+use sheaf_model_registry::job_result::TrainingSummary;
 
 use super::evaluation_requests::{EvaluationData, build_fit_request};
 use super::folds::FoldResults;

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::FeaturePipeline;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{FOLDS, Job, SplitSpec, TrainSpec, format_time};
+use sheaf_job_spec::{FOLDS, Job, SplitSpec, TrainSpec, format_time};
 use sheaf_learn::metrics::intervals::mean_and_std_dev;
 use sheaf_learn::model::Model;
 use sheaf_learn_core::shard::DataSplit;
+use sheaf_model_registry::job_result::{CrossValidation, FoldMetric, JobResult, MetricValues, NullableField};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_registry::job_result::{CrossValidation, FoldMetric, JobResult, MetricValues, NullableField};
 
 use super::JobDriver;
 use super::evaluation_requests::EvaluationData;
@@ -205,7 +205,7 @@ async fn evaluate_fold(
     let result = evaluator.train_and_evaluate(&mut runner, data, &pipeline, std::slice::from_ref(train), &metrics).await;
     let result = result.map_err(|error| error.context(&name))?.swap_remove(0);
     let format_metric = |name: &String| Some(format!("{name} {:.5}", result.metrics.value(name)?));
-    let forecast_metric = job.forecast.as_ref().map(|_| sheaf_job::forecast::DEFAULT_METRIC.to_owned());
+    let forecast_metric = job.forecast.as_ref().map(|_| sheaf_job_spec::forecast::DEFAULT_METRIC.to_owned());
     let values: Vec<String> = forecast_metric.iter().chain(&metrics).filter_map(format_metric).take(3).collect();
     let start_suffix = fold_start_time(job, fold).map(|start_suffix| format!(", from {start_suffix}")).unwrap_or_default();
     driver.emit(WatchEvent::Note(v1::Note { text: format!("{name}{start_suffix}: {}", values.join(", ")) }));

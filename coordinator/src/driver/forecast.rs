@@ -2,14 +2,14 @@
 //!
 //! The examples depend on the frequency and the split, so the plan that was validated is provisional and is made again.
 
-use sheaf_dataflow::plan::plan;
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_cluster_requests::job_request::predict_request_for_section;
+use sheaf_data_features::plan::plan;
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::checks::outcome::CheckOutcome;
-use sheaf_job::{Job, PeriodStart, PredictSection, SplitSpec, TimeSplit};
-use sheaf_registry::models::ModelId;
-use sheaf_requests::job_request::predict_request_for_section;
+use sheaf_job_spec::checks::outcome::CheckOutcome;
+use sheaf_job_spec::{Job, PeriodStart, PredictSection, SplitSpec, TimeSplit};
+use sheaf_model_registry::models::ModelId;
 use sheaf_table_spec::forecast::ExampleSelection;
 
 use super::forecast_series::{check_series, resolve_calendar, too_short_error};

@@ -3,12 +3,12 @@
 //! The `train` and `validation` metrics are those of the first model, and the `test` metrics those of the final one.
 
 use serde_json::json;
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::custom_metrics::CustomMetricPlan;
-use sheaf_dataflow::encoding::EncodingSpec;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::custom_metrics::CustomMetricPlan;
+use sheaf_data_features::encoding::EncodingSpec;
 use sheaf_errors::ExecutionError;
-use sheaf_job::forecast::{DEFAULT_METRIC, SCALED_TARGET_COLUMN};
-use sheaf_job::{FOLDS, Job, SplitSpec, TrainSpec};
+use sheaf_job_spec::forecast::{DEFAULT_METRIC, SCALED_TARGET_COLUMN};
+use sheaf_job_spec::{FOLDS, Job, SplitSpec, TrainSpec};
 use sheaf_learn::metrics::model_assessment::AssessmentResult;
 use sheaf_learn::model::Model;
 use sheaf_learn::model::forecast::ForecastModel;

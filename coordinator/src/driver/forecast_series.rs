@@ -1,12 +1,12 @@
 //! Series surveys: infers the calendar of a forecast, and warns about the series that do not fit it.
 
 use arrow::datatypes::DataType;
-use sheaf_dataflow::forecast_calendar::{read_holidays, read_survey};
-use sheaf_dataflow::plan::{find_stored_zone, plan};
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::forecast_calendar::{read_holidays, read_survey};
+use sheaf_data_features::plan::{find_stored_zone, plan};
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::{Job, SplitSpec};
+use sheaf_job_spec::{Job, SplitSpec};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_table_spec::forecast::{SeriesSizes, SeriesSurvey, SurveyPurpose};

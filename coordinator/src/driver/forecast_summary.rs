@@ -4,18 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_dataflow::custom_metrics::CustomMetricPlan;
-use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
-use sheaf_dataflow::forecast::first_values_request;
-use sheaf_dataflow::split::SplitRule;
+use sheaf_data_features::custom_metrics::CustomMetricPlan;
+use sheaf_data_features::encoding::{AuxiliaryColumn, EncodingSpec};
+use sheaf_data_features::forecast::first_values_request;
+use sheaf_data_features::split::SplitRule;
 use sheaf_errors::ExecutionError;
-use sheaf_job::forecast::{ForecastSpec, ORIGIN_COLUMN, SERIES_COLUMN};
-use sheaf_job::{Job, SplitSpec};
+use sheaf_job_spec::forecast::{ForecastSpec, ORIGIN_COLUMN, SERIES_COLUMN};
+use sheaf_job_spec::{Job, SplitSpec};
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics};
 use sheaf_learn_core::shard::DataSplit;
+use sheaf_learn_statistics::examples::ExamplesOutput;
+use sheaf_model_registry::job_result::{ForecastSummary, SampleSeries};
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_registry::job_result::{ForecastSummary, SampleSeries};
-use sheaf_statistics::examples::ExamplesOutput;
 use sheaf_table_spec::forecast::ExampleSelection;
 use sheaf_table_spec::{JobParam, SqlDialect};
 

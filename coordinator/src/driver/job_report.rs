@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_dataset::Dataset;
-use sheaf_job::checks::outcome::CheckOutcome;
-use sheaf_job::{CheckSeverity, Job};
+use sheaf_data_shards::Dataset;
+use sheaf_job_spec::checks::outcome::CheckOutcome;
+use sheaf_job_spec::{CheckSeverity, Job};
 use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_registry::job_result::{
+use sheaf_learn_statistics::moments::ColumnMoments;
+use sheaf_learn_statistics::profile::{ColumnProfile, ProfileOutput};
+use sheaf_model_registry::job_result::{
     DecisionRule, FeatureRanking, ForecastSummary, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField,
     PREPARED_ROWS, PredictionIntervalSummary, PromotionResult, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
 };
-use sheaf_statistics::moments::ColumnMoments;
-use sheaf_statistics::profile::{ColumnProfile, ProfileOutput};
 
 use crate::driver::folds::{self, FoldResults};
 use crate::driver::model_analysis::ModelAnalysis;

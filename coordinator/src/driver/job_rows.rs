@@ -1,11 +1,11 @@
 //! Prepared rows: the phases that resolve a job against its rows, whether or not it trains a model.
 
-use sheaf_dataflow::pipeline::expand_auto;
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::pipeline::expand_auto;
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
-use sheaf_registry::job_result::{RecipeStep, TrainingRecipe};
+use sheaf_job_spec::Job;
+use sheaf_model_registry::job_result::{RecipeStep, TrainingRecipe};
 
 use super::job_stages::{ExpandedJob, ResolvedJob};
 use super::{JobDriver, leakage, profile, split};

@@ -2,7 +2,7 @@
 //!
 //! Each has its own type, so that a phase cannot be given the wrong one.
 
-use sheaf_job::{Job, SplitSpec};
+use sheaf_job_spec::{Job, SplitSpec};
 
 /// A job with the settings that depend on its rows, such as time boundaries and the frequency of a forecast.
 pub(super) struct ResolvedJob(pub Box<Job>);

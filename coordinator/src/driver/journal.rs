@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::id::Millis;
-use sheaf_cluster::replicated_state::{CommitDecision, PhaseRecord};
+use sheaf_cluster_scheduler::id::Millis;
+use sheaf_cluster_scheduler::replicated_state::{CommitDecision, PhaseRecord};
+use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::ExecutionError;
 use sheaf_numeric::version::NUMERIC_VERSION;
-use sheaf_storage::documents::DocumentStore;
 
 use crate::stage_timings::StageTimings;
 

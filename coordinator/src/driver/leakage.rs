@@ -1,10 +1,10 @@
 //! Data leakage warnings. The heuristics use statistics that the job has already computed, and read no rows.
 
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_job::{Job, SplitSpec};
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_job_spec::{Job, SplitSpec};
 use sheaf_learn::metrics::{MetricsOutput, imbalance_robust_metrics};
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_statistics::profile::ColumnProfile;
+use sheaf_learn_statistics::profile::ColumnProfile;
 use sheaf_table_spec::ColumnRoles;
 
 use super::folds::FoldResults;

@@ -57,21 +57,21 @@ use std::time::Instant;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::id::{JobId, StageId};
-use sheaf_cluster::replicated_state::{CheckpointRecord, ClusterLogEntry, CommitDecision, JobRecord};
-use sheaf_cluster::stage::StagePlan;
-use sheaf_dataflow::blobs::BlobLocations;
-use sheaf_dataflow::stage_spec::{StageSpecWriter, StageSpecification};
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::id::{JobId, StageId};
+use sheaf_cluster_scheduler::replicated_state::{CheckpointRecord, ClusterLogEntry, CommitDecision, JobRecord};
+use sheaf_cluster_scheduler::stage::StagePlan;
+use sheaf_data_features::blobs::BlobLocations;
+use sheaf_data_features::stage_spec::{StageSpecWriter, StageSpecification};
+use sheaf_data_storage::gc_roots::{RUNNING_FILE, RunningMarker};
+use sheaf_data_storage::process_identity::ProcessIdentity;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::job_result::{DatabaseExtract, JobResult};
+use sheaf_model_registry::models::ModelId;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_registry::job_result::{DatabaseExtract, JobResult};
-use sheaf_registry::models::ModelId;
-use sheaf_requests::job_request::JobRequest;
-use sheaf_storage::gc_roots::{RUNNING_FILE, RunningMarker};
-use sheaf_storage::process_identity::ProcessIdentity;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
@@ -291,7 +291,7 @@ impl JobDriver {
 
     /// Returns the location of the files that are removed when the job ends.
     fn temporary_directory(&self) -> String {
-        sheaf_storage::documents::join(&self.context.store_root, &self.run_directory())
+        sheaf_data_storage::documents::join(&self.context.store_root, &self.run_directory())
     }
 
     /// Returns that location relative to the store root. A restarted job must not find the files of its earlier run.

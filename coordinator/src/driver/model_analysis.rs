@@ -6,17 +6,17 @@ mod unseen_rows;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::{Job, MetricThreshold};
+use sheaf_job_spec::{Job, MetricThreshold};
 use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::metrics::fairness::{FairnessGroups, GroupMetrics, REQUIRED_GROUP_METRICS};
 use sheaf_learn::metrics::intervals::{MetricDifference, percentile_interval};
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics, SliceValues};
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_registry::job_result::{BaselineComparison, ConfidenceIntervals, JobResult, SliceMetrics};
-use sheaf_registry::models::ModelId;
+use sheaf_model_registry::job_result::{BaselineComparison, ConfidenceIntervals, JobResult, SliceMetrics};
+use sheaf_model_registry::models::ModelId;
 
 pub use self::unseen_rows::count_overlap;
 use self::unseen_rows::{RowExclusions, find_exclusions};
@@ -73,7 +73,7 @@ pub struct ModelAnalysis {
 /// Returns whether the job's favorable class is the positive class. Fails if it is not one of `classes`.
 pub fn is_favorable_class_positive(job: &Job, classes: &[String]) -> Result<bool, JobError> {
     let Some(fairness) = &job.evaluate.fairness else { return Ok(true) };
-    sheaf_score::drift_monitor::is_positive_class("evaluate.fairness.favorable", &fairness.favorable, classes)
+    sheaf_model_score::drift_monitor::is_positive_class("evaluate.fairness.favorable", &fairness.favorable, classes)
 }
 
 /// Returns the last evaluated split in the order train, validation, test. It best indicates performance on new data.

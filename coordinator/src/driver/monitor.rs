@@ -1,21 +1,21 @@
 //! Model monitoring: compares production rows with the training profile to detect drift, and evaluates the model on
 //! those that have labels.
 
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::output_rows::OutputRows;
-use sheaf_dataflow::plan::plan;
-use sheaf_dataflow::training_profile::seen_rows;
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::output_rows::OutputRows;
+use sheaf_data_features::plan::plan;
+use sheaf_data_features::training_profile::seen_rows;
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{Job, MonitorThreshold};
+use sheaf_job_spec::{Job, MonitorThreshold};
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_registry::job_result::{JobResult, LimitResult, MetricValues, ResultState};
-use sheaf_registry::models::ModelId;
-use sheaf_registry::observation::{LABELED_SUBJECT, MonitoringObservation, ThresholdCheck};
-use sheaf_score::drift_monitor::{self, DriftMonitor};
-use sheaf_score::existing_model_job::ExistingModelJob;
-use sheaf_statistics::drift::DriftCounts;
+use sheaf_learn_statistics::drift::DriftCounts;
+use sheaf_model_registry::job_result::{JobResult, LimitResult, MetricValues, ResultState};
+use sheaf_model_registry::models::ModelId;
+use sheaf_model_registry::observation::{LABELED_SUBJECT, MonitoringObservation, ThresholdCheck};
+use sheaf_model_score::drift_monitor::{self, DriftMonitor};
+use sheaf_model_score::existing_model_job::ExistingModelJob;
 
 use super::stage_runner::StageRunner;
 use super::{

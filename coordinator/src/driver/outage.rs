@@ -8,13 +8,13 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::replicated_state::JobRecord;
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::replicated_state::JobRecord;
+use sheaf_data_storage::stores::{bucket_root, is_remote};
 use sheaf_errors::ErrorCode;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_requests::job_request::JobRequest;
-use sheaf_storage::stores::{bucket_root, is_remote};
 
 use crate::clock::now;
 use crate::context::CoordinatorContext;

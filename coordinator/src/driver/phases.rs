@@ -7,22 +7,22 @@
 use std::collections::BTreeSet;
 
 use serde::de::DeserializeOwned;
-use sheaf_cluster::stage::StagePlan;
-use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_dataflow::plan::preparation::{CountOutcome, apply_counts};
-use sheaf_dataflow::plan::{MATERIALIZED_SPLIT_WARNING, without_nested_training_types};
-use sheaf_dataflow::stage_spec::{StageSpecification, decode_outputs};
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::{DatasetPlan, RequiredPass};
-use sheaf_dataset::query::QueryProgress;
+use sheaf_cluster_scheduler::stage::StagePlan;
+use sheaf_data_features::pipeline::FitRequest;
+use sheaf_data_features::plan::preparation::{CountOutcome, apply_counts};
+use sheaf_data_features::plan::{MATERIALIZED_SPLIT_WARNING, without_nested_training_types};
+use sheaf_data_features::stage_spec::{StageSpecification, decode_outputs};
+use sheaf_data_output::files::FragmentTarget;
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::{DatasetPlan, RequiredPass};
+use sheaf_data_shards::query::QueryProgress;
+use sheaf_data_storage::documents::join;
+use sheaf_data_storage::error::DataError;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
-use sheaf_job::Job;
-use sheaf_output::files::FragmentTarget;
+use sheaf_job_spec::Job;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_query::{PrepareQueryOptions, PreparedRows, StageState};
-use sheaf_storage::documents::join;
-use sheaf_storage::error::DataError;
+use sheaf_sql_distributed::{PrepareQueryOptions, PreparedRows, StageState};
 
 use super::{DatasetRole, JobDriver};
 use crate::aggregator_handle::StageOutput;
@@ -38,7 +38,7 @@ pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<Datase
     if fingerprint != driver.data_fingerprint
         && let Some(earlier_job) = without_nested_training_types(job)
     {
-        match sheaf_dataflow::plan::plan(&earlier_job, &driver.context.execution, driver.now_ns).await {
+        match sheaf_data_features::plan::plan(&earlier_job, &driver.context.execution, driver.now_ns).await {
             Ok(earlier_plan) => {
                 fingerprint = earlier_plan.dataset.fingerprint();
                 planned = earlier_plan;

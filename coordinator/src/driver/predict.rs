@@ -1,12 +1,12 @@
 //! Distributed batch prediction, for a standalone prediction request or the `predict` section of a job.
 
+use sheaf_cluster_requests::job_request::{PredictRequest, predict_request_for_section};
 use sheaf_errors::ExecutionError;
-use sheaf_job::{Job, PredictSection};
-use sheaf_registry::job_result::{JobResult, NullableField, SCORED_ROWS};
-use sheaf_registry::models::ModelId;
-use sheaf_registry::observation::MonitoringObservation;
-use sheaf_requests::job_request::{PredictRequest, predict_request_for_section};
-use sheaf_score::drift_monitor::{self, DriftMonitor};
+use sheaf_job_spec::{Job, PredictSection};
+use sheaf_model_registry::job_result::{JobResult, NullableField, SCORED_ROWS};
+use sheaf_model_registry::models::ModelId;
+use sheaf_model_registry::observation::MonitoringObservation;
+use sheaf_model_score::drift_monitor::{self, DriftMonitor};
 
 use super::checks::enforce_error_limits;
 use super::forecast_series::check_series;
@@ -73,7 +73,7 @@ async fn score(
     }
     let artifact = load_artifact(&driver.context, request).await?;
     let drift_monitor = DriftMonitor::for_request(&driver.context.registry, request, &artifact).await?;
-    let output_rows = sheaf_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);
+    let output_rows = sheaf_model_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);
     let target = request.output_target(String::new());
     let mut destination = OutputDestination {
         detail: &request.reference,

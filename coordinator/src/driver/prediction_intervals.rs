@@ -5,20 +5,20 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_errors::{ExecutionError, LearnError};
-use sheaf_job::forecast::COLUMN_PREFIX;
-use sheaf_job::{Job, SplitSpec};
+use sheaf_job_spec::forecast::COLUMN_PREFIX;
+use sheaf_job_spec::{Job, SplitSpec};
 use sheaf_learn::conformal::residuals::{HoldoutPart, ResidualSpec};
 use sheaf_learn::conformal::scale::{self, ScaleSpec};
 use sheaf_learn::conformal::scores::{self, ConformityScores, ScoreSpec};
 use sheaf_learn::model::conformal::ConformalIntervals;
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
+use sheaf_learn_trees::model::TreeModel;
 use sheaf_model_interop::onnx;
+use sheaf_model_registry::job_result::PredictionIntervalSummary;
 use sheaf_numeric::partial::MergeablePartial as _;
-use sheaf_registry::job_result::PredictionIntervalSummary;
-use sheaf_trees::model::TreeModel;
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluationData, build_fit_request};

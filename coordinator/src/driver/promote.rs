@@ -3,13 +3,13 @@
 //! `publish.alias` is set unconditionally. The alias in `publish.promote` moves only if the new model (the challenger)
 //! is significantly better than its current holder (the champion).
 
-use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{Job, PromotionRule};
+use sheaf_job_spec::{Job, PromotionRule};
 use sheaf_learn::metrics::intervals::MetricDifference;
-use sheaf_registry::job_result::{self, PromotionResult};
-use sheaf_registry::models::{AliasChangeReason, ModelId, ModelRegistry};
-use sheaf_sql::sql::prepare_diff::first_changed_column;
+use sheaf_model_registry::job_result::{self, PromotionResult};
+use sheaf_model_registry::models::{AliasChangeReason, ModelId, ModelRegistry};
+use sheaf_sql_planner::sql::prepare_diff::first_changed_column;
 
 use super::JobDriver;
 use super::model_analysis::ModelAnalysis;

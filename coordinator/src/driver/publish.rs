@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataset::descriptor::table_read_options;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_shards::descriptor::table_read_options;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{ExportFormat, Job, PublishSpec};
+use sheaf_job_spec::{ExportFormat, Job, PublishSpec};
 use sheaf_learn_core::model_kind::FeatureImportance;
 use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
 use sheaf_model_interop::onnx;
-use sheaf_registry::job_result::{FeatureRanking, JobResult, ModelIdentity, NullableField, RankingCriterion, ResultState};
-use sheaf_registry::models::{ExportedFile, ModelId, ModelRecord};
+use sheaf_model_registry::job_result::{FeatureRanking, JobResult, ModelIdentity, NullableField, RankingCriterion, ResultState};
+use sheaf_model_registry::models::{ExportedFile, ModelId, ModelRecord};
 
 use super::job_rows::JobRows;
 use super::job_stages::RecordedJob;
@@ -65,7 +65,7 @@ pub(super) async fn publish(
         sha256: report.sha256.clone(),
         artifact: artifact_hash,
         job_id: driver.job.0.clone(),
-        created: sheaf_storage::timestamp::format_rfc3339(driver.now_ns),
+        created: sheaf_data_storage::timestamp::format_rfc3339(driver.now_ns),
         job: unpinned_job,
         data_fingerprint: report.data_fingerprint.clone(),
         numeric_version: artifact.numeric_version,
@@ -87,7 +87,7 @@ pub(super) async fn publish(
     registry.store_with_job(&record).await?;
     if let Some(monitor) = &job.monitor {
         // Check that the `monitor` section works with this model, so that a published model can always be served.
-        sheaf_score::drift_monitor::DriftMonitor::open(&registry, &record, artifact, Some(monitor)).await?;
+        sheaf_model_score::drift_monitor::DriftMonitor::open(&registry, &record, artifact, Some(monitor)).await?;
     }
     if let (Some(publish_spec), None) = (&job.publish, &violation) {
         let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());

@@ -4,8 +4,8 @@
 //! after a coordinator restart or a failover the finished phases return their stored results.
 
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
-use sheaf_registry::job_result::ResultState;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::job_result::ResultState;
 
 use super::forecast::{CheckedRows, prepare_and_check};
 use super::job_rows::{JobRows, describe_recipe};

@@ -1,11 +1,11 @@
 //! Train/test splits that depend on the data: time boundaries, stratification cut points, and the assignment of groups
 //! to folds.
 
-use sheaf_dataflow::{group_folds, stratification, time_quantiles};
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::{group_folds, stratification, time_quantiles};
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{GroupFolds, Job, PeriodStart, SplitSpec, Stratification, TimeSplit, format_time};
+use sheaf_job_spec::{GroupFolds, Job, PeriodStart, SplitSpec, Stratification, TimeSplit, format_time};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_table_spec::feature_type::FeatureType;

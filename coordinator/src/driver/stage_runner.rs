@@ -7,8 +7,8 @@
 use std::time::Instant;
 
 use serde::de::DeserializeOwned;
-use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_dataset::Dataset;
+use sheaf_data_features::pipeline::FitRequest;
+use sheaf_data_shards::Dataset;
 use sheaf_errors::ExecutionError;
 
 use super::{JobDriver, phases};

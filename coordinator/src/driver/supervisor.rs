@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt as _;
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::replicated_state::{FailKind, JobOutcome, JobRecord};
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::replicated_state::{FailKind, JobOutcome, JobRecord};
 use sheaf_errors::{ErrorCode, ExecutionError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;

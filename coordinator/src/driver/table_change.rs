@@ -1,14 +1,14 @@
-//! The phases of `MERGE`, `UPDATE`, `DELETE` and `OPTIMIZE`, whose queries [`sheaf_dataflow::table_change`] derives.
+//! The phases of `MERGE`, `UPDATE`, `DELETE` and `OPTIMIZE`, whose queries [`sheaf_data_features::table_change`] derives.
 //!
 //! The result of each query is journaled. Everything else follows from those and from the pinned version of the table, so
 //! a new leader derives the same commit.
 
-use sheaf_dataflow::table_change::{AffectedFiles, ChangePlanner};
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::table_change::{AffectedFiles, ChangePlanner};
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
-use sheaf_registry::job_result::{JobResult, ResultState};
+use sheaf_job_spec::Job;
+use sheaf_model_registry::job_result::{JobResult, ResultState};
 use sheaf_table_spec::table_change::ChangeOperation;
 
 use super::job_report::JobReportBuilder;

@@ -1,6 +1,6 @@
 //! Decision threshold tuning: collects the scores of held-out rows, and chooses the best threshold for them.
 
-use sheaf_dataflow::custom_metrics::CustomMetricPlan;
+use sheaf_data_features::custom_metrics::CustomMetricPlan;
 use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_learn::decision::scores::ScoreDistribution;
 use sheaf_learn::decision::threshold::{ChosenThreshold, ThresholdCriterion};

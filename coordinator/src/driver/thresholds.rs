@@ -1,10 +1,10 @@
 //! Metric thresholds: compares the evaluated metrics with the job file's `evaluate.limits`. The job file, the job
 //! result and messages call a threshold a limit. An undefined metric violates its threshold.
 
-use sheaf_job::{BaselineModel, Job, MetricThreshold};
+use sheaf_job_spec::{BaselineModel, Job, MetricThreshold};
 use sheaf_learn::metrics::model_assessment::SliceValues;
 use sheaf_learn::metrics::{canonical_name, fairness};
-use sheaf_registry::job_result::LimitResult;
+use sheaf_model_registry::job_result::LimitResult;
 
 use super::model_analysis::{ModelAnalysis, SplitAnalysis};
 use crate::driver::job_report::JobReportBuilder;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_registry::job_result::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
+use sheaf_model_registry::job_result::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
 
 use crate::stage_timings::{StageTimings, StepTotals, WorkerStageTimings};
 

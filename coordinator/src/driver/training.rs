@@ -1,15 +1,15 @@
 //! The training pipeline: the phases from fitting the features to publishing the model and predicting with it.
 
 use serde_json::json;
-use sheaf_dataflow::artifact::{ModelArtifact, PythonProvenance};
-use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::pipeline::{FeaturePipeline, profile_warnings};
-use sheaf_dataflow::skew::SkewReference;
+use sheaf_data_features::artifact::{ModelArtifact, PythonProvenance};
+use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::pipeline::{FeaturePipeline, profile_warnings};
+use sheaf_data_features::skew::SkewReference;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{Job, TrainSpec};
+use sheaf_job_spec::{Job, TrainSpec};
+use sheaf_model_registry::job_result::ResultState;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::list_raw_columns;
-use sheaf_registry::job_result::ResultState;
 
 use super::evaluation_requests::EvaluationData;
 use super::fitting::{final_params, fit_features, load_warm_start_model, train_ensemble, train_model};

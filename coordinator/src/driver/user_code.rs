@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
-use sheaf_cluster::stage::StagePlan;
-use sheaf_cluster::{SchedulerEvent, WaitReason, WorkerCapabilities, WorkerRequirement};
-use sheaf_dataflow::artifact::{ModelArtifact, PythonProvenance};
-use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_cluster_scheduler::stage::StagePlan;
+use sheaf_cluster_scheduler::{SchedulerEvent, WaitReason, WorkerCapabilities, WorkerRequirement};
+use sheaf_data_features::artifact::{ModelArtifact, PythonProvenance};
+use sheaf_data_features::stage_spec::StageSpecification;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::ModelId;
 use sheaf_model_spec::user_code::{ComputeDevice, UserCodeScope};
-use sheaf_registry::models::ModelId;
 
 use super::{JobDriver, phases};
 use crate::event_loop::LoopInput;

@@ -1,29 +1,29 @@
 //! Writes the rows of a dataset, its feature matrix or its predictions to a local directory or an object store.
 //!
-//! One stage encodes ranges of shards as [fragments](sheaf_output::files), unless the job's query has done so, and another
+//! One stage encodes ranges of shards as [fragments](sheaf_data_output::files), unless the job's query has done so, and another
 //! assembles the files. The output is committed exactly once, even across failures.
 
 use std::sync::Arc;
 
 use arrow_schema::SchemaRef;
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::stage::StagePlan;
-use sheaf_dataflow::output_rows::OutputRows;
-use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataflow::skew::SkewCounts;
-use sheaf_dataflow::stage_spec::{StageSpecification, decode_outputs};
-use sheaf_dataflow::write_scope::WritingJob;
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
-use sheaf_errors::{ExecutionError, ExecutionErrorKind};
-use sheaf_formats::delta::DeltaLayout;
-use sheaf_job::Job;
-use sheaf_output as output;
-use sheaf_output::files::{
+use sheaf_cluster_scheduler::stage::StagePlan;
+use sheaf_data_features::output_rows::OutputRows;
+use sheaf_data_features::reader::ShardReader;
+use sheaf_data_features::skew::SkewCounts;
+use sheaf_data_features::stage_spec::{StageSpecification, decode_outputs};
+use sheaf_data_features::write_scope::WritingJob;
+use sheaf_data_formats::delta::DeltaLayout;
+use sheaf_data_output as output;
+use sheaf_data_output::files::{
     EncodedOutput, FileAssembler, FileLayout, FragmentIndex, FragmentTarget, FragmentWriter, copies_timestamps,
 };
-use sheaf_score::chunk::ChunkOutput;
-use sheaf_statistics::drift::DriftCounts;
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_errors::{ExecutionError, ExecutionErrorKind};
+use sheaf_job_spec::Job;
+use sheaf_learn_statistics::drift::DriftCounts;
+use sheaf_model_score::chunk::ChunkOutput;
 use sheaf_table_spec::{TextOutput, WriteMode};
 
 use super::{JobDriver, phases};

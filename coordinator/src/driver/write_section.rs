@@ -1,20 +1,20 @@
 //! Intermediate outputs requested by a job's `write` section: the prepared rows and the feature matrix.
 
-use sheaf_dataflow::matrix::FeatureMatrixSpec;
-use sheaf_dataflow::output_rows::OutputRows;
-use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter};
-use sheaf_dataflow::split::SplitRule;
-use sheaf_dataflow::write_scope;
-use sheaf_dataset::Dataset;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_cluster_requests::job_request::{output_owner, section_target};
+use sheaf_data_features::matrix::FeatureMatrixSpec;
+use sheaf_data_features::output_rows::OutputRows;
+use sheaf_data_features::pipeline::{FeaturePipeline, PipelineFitter};
+use sheaf_data_features::split::SplitRule;
+use sheaf_data_features::write_scope;
+use sheaf_data_formats::delta::local_times;
+use sheaf_data_formats::types;
+use sheaf_data_output::{OutputTarget, StagedCommit};
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::{ErrorCode, ExecutionError, JobError, NO_ROWS};
-use sheaf_formats::delta::local_times;
-use sheaf_formats::types;
-use sheaf_job::Job;
-use sheaf_output::{OutputTarget, StagedCommit};
-use sheaf_query::PreparedRows;
-use sheaf_registry::job_result::{JobResult, ResultState};
-use sheaf_requests::job_request::{output_owner, section_target};
+use sheaf_job_spec::Job;
+use sheaf_model_registry::job_result::{JobResult, ResultState};
+use sheaf_sql_distributed::PreparedRows;
 use sheaf_table_spec::WriteMode;
 
 use super::write_output::{self, OutputDestination, OutputSource, WrittenOutput};

@@ -1,8 +1,8 @@
 //! Diagnostics for users: writes scheduling events to the job log, and adds the data location to job failures.
 
-use sheaf_cluster::id::{JobId, StageId};
-use sheaf_cluster::replicated_state::FailKind;
-use sheaf_cluster::{SchedulingNote, SchedulingNoteKind};
+use sheaf_cluster_scheduler::id::{JobId, StageId};
+use sheaf_cluster_scheduler::replicated_state::FailKind;
+use sheaf_cluster_scheduler::{SchedulingNote, SchedulingNoteKind};
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sheaf_cluster::coverage::ShardBlock;
-use sheaf_cluster::id::{FencingToken, JobId, StageId, Step, WorkerId};
-use sheaf_cluster::stage::StagePlan;
-use sheaf_cluster::{SchedulerEvent, WaitReason};
-use sheaf_dataflow::stage_spec::StageSpecification;
+use sheaf_cluster_scheduler::coverage::ShardBlock;
+use sheaf_cluster_scheduler::id::{FencingToken, JobId, StageId, Step, WorkerId};
+use sheaf_cluster_scheduler::stage::StagePlan;
+use sheaf_cluster_scheduler::{SchedulerEvent, WaitReason};
+use sheaf_data_features::stage_spec::StageSpecification;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, ExchangeResources};

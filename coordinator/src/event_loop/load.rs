@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use sheaf_cluster::autoscale::ParallelismLimit;
-use sheaf_cluster::id::{JobId, WorkerId};
-use sheaf_cluster::{StageProgress, WaitReason, WorkerRequirement};
+use sheaf_cluster_scheduler::autoscale::ParallelismLimit;
+use sheaf_cluster_scheduler::id::{JobId, WorkerId};
+use sheaf_cluster_scheduler::{StageProgress, WaitReason, WorkerRequirement};
 use sheaf_proto::v1;
 
 use super::{EventLoop, StageEntry};

@@ -6,12 +6,12 @@
 //! results.
 
 use bytes::Bytes;
-use sheaf_cluster::exchange::{ExchangeCommand, ExchangeMessage};
-use sheaf_cluster::id::{StageId, WorkerId};
+use sheaf_cluster_runtime::broadcast::compute_transient_key;
+use sheaf_cluster_scheduler::exchange::{ExchangeCommand, ExchangeMessage};
+use sheaf_cluster_scheduler::id::{StageId, WorkerId};
 use sheaf_learn_core::program::reduce_scatter::{ExchangeResources, ShuffleCapacity};
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_response::Command as WireCommand;
-use sheaf_runtime::broadcast::compute_transient_key;
 
 use super::{EventLoop, MAX_INLINE_BYTES, to_proto_ranges};
 use crate::aggregator_handle::AggregatorCommand;

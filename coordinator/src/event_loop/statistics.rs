@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::id::{JobId, StageId, Step, WorkerId};
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::id::{JobId, StageId, Step, WorkerId};
 use sheaf_proto::v1;
 
 use super::{EventLoop, StageEntry};

@@ -6,11 +6,11 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::exchange::{ExchangeMessage, PartialHolders};
-use sheaf_cluster::id::{FencingToken, Millis, StageId, Step, WorkerId};
-use sheaf_cluster::stage::count_shards;
-use sheaf_cluster::step_loop::{StepLoopCommand, StepLoopEvent};
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::exchange::{ExchangeMessage, PartialHolders};
+use sheaf_cluster_scheduler::id::{FencingToken, Millis, StageId, Step, WorkerId};
+use sheaf_cluster_scheduler::stage::count_shards;
+use sheaf_cluster_scheduler::step_loop::{StepLoopCommand, StepLoopEvent};
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_learn_core::program::encode;

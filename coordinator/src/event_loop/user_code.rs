@@ -1,6 +1,6 @@
 //! Messages about Python code on the workers: its output, and the end of its job.
 
-use sheaf_cluster::id::{JobId, WorkerId};
+use sheaf_cluster_scheduler::id::{JobId, WorkerId};
 use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand, watch_job_response::Event as WatchEvent};
 
 use super::EventLoop;

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use sheaf_cluster::autoscale::{
+use sheaf_cluster_providers::{LaunchedMachine, MachineDiagnosis, ProviderError};
+use sheaf_cluster_scheduler::autoscale::{
     AutoscaleCommand, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchRevision, LaunchState, ObservedWorker,
     WorkerSize, WorkloadDemand,
 };
-use sheaf_cluster::id::{JobId, WorkerId};
-use sheaf_cluster::usage::MeteredMachine;
-use sheaf_cluster::{SchedulerEvent, WorkerCapabilities};
+use sheaf_cluster_scheduler::id::{JobId, WorkerId};
+use sheaf_cluster_scheduler::usage::MeteredMachine;
+use sheaf_cluster_scheduler::{SchedulerEvent, WorkerCapabilities};
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_proto::v1;
-use sheaf_providers::{LaunchedMachine, MachineDiagnosis, ProviderError};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 

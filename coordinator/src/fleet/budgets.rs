@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use sheaf_cluster::SchedulerEvent;
+use sheaf_cluster_scheduler::SchedulerEvent;
 use sheaf_errors::DiagnosticCode;
 use tracing::{debug, warn};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sheaf_cluster::id::Millis;
+use sheaf_cluster_scheduler::id::Millis;
 use sheaf_proto::v1;
 
 use super::workloads::ActiveWorkload;

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sheaf_cluster::autoscale::ORPHAN_TIMEOUT;
-use sheaf_cluster::id::{JobId, Millis, WorkerId};
-use sheaf_cluster::usage::{MeteredMachine, TRIAL_NAMESPACE, WorkerUsage, divide_usage};
+use sheaf_cluster_scheduler::autoscale::ORPHAN_TIMEOUT;
+use sheaf_cluster_scheduler::id::{JobId, Millis, WorkerId};
+use sheaf_cluster_scheduler::usage::{MeteredMachine, TRIAL_NAMESPACE, WorkerUsage, divide_usage};
 use sheaf_errors::ExecutionError;
 use sheaf_proto::v1;
 

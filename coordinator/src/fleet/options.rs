@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_cluster::autoscale::{AutoscalePolicy, WorkerSize};
-use sheaf_cluster::id::Millis;
-use sheaf_providers::{ClusterFile, WorkerLaunch, WorkerProvider, WorkerRevision};
-use sheaf_runtime::auth::PeerRole;
-use sheaf_runtime::connect::ClusterCredentials;
-use sheaf_runtime::pki::{CertificateAuthority, EnrollmentOptions, JOIN_TOKEN_VARIABLE, MAX_TTL, PkiError};
-use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
+use sheaf_cluster_providers::{ClusterFile, WorkerLaunch, WorkerProvider, WorkerRevision};
+use sheaf_cluster_runtime::auth::PeerRole;
+use sheaf_cluster_runtime::connect::ClusterCredentials;
+use sheaf_cluster_runtime::pki::{CertificateAuthority, EnrollmentOptions, JOIN_TOKEN_VARIABLE, MAX_TTL, PkiError};
+use sheaf_cluster_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
+use sheaf_cluster_scheduler::autoscale::{AutoscalePolicy, WorkerSize};
+use sheaf_cluster_scheduler::id::Millis;
 
 use super::provider_text::redact_join_tokens;
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sheaf_cluster::WorkerRequirement;
-use sheaf_cluster::autoscale::{ParallelismLimit, WorkloadDemand};
-use sheaf_cluster::id::{JobId, Millis, WorkerId};
-use sheaf_query::{QueryWorker, StageState};
+use sheaf_cluster_scheduler::WorkerRequirement;
+use sheaf_cluster_scheduler::autoscale::{ParallelismLimit, WorkloadDemand};
+use sheaf_cluster_scheduler::id::{JobId, Millis, WorkerId};
+use sheaf_sql_distributed::{QueryWorker, StageState};
 
 use crate::context::CoordinatorContext;
 use crate::event_loop::LoadSnapshot;

@@ -1,7 +1,7 @@
 //! Prometheus metrics for the background tasks.
 
-use sheaf_alerts::gauges::ModelMonitorGauges;
-use sheaf_runtime::metrics::{CounterMetric, DynamicLabelFamily, GaugeMetric, MetricsRegistry};
+use sheaf_cluster_runtime::metrics::{CounterMetric, DynamicLabelFamily, GaugeMetric, MetricsRegistry};
+use sheaf_model_alerts::gauges::ModelMonitorGauges;
 
 /// The metrics of triggers, alerts, backups and monitored models.
 pub struct BackgroundTaskMetrics {

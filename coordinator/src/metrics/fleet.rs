@@ -1,6 +1,8 @@
 //! Prometheus metrics for launches, spending and the jobs that wait for a store.
 
-use sheaf_runtime::metrics::{CounterMetric, DynamicLabelFamily, FixedLabelFamily, FloatGauge, GaugeMetric, MetricsRegistry};
+use sheaf_cluster_runtime::metrics::{
+    CounterMetric, DynamicLabelFamily, FixedLabelFamily, FloatGauge, GaugeMetric, MetricsRegistry,
+};
 
 /// The values of the `state` label of launches.
 pub(crate) const LAUNCH_STATES: &[&str] = &["starting", "running", "draining", "terminating"];

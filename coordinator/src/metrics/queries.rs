@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use sheaf_cluster::SchedulerStateMachine;
-use sheaf_query::QueryProgressSnapshot;
-use sheaf_runtime::metrics::{
+use sheaf_cluster_runtime::metrics::{
     CounterMetric, DurationHistogram, FixedLabelFamily, GaugeMetric, MetricsRegistry, RatioHistogram, SecondsCounter,
 };
+use sheaf_cluster_scheduler::SchedulerStateMachine;
+use sheaf_sql_distributed::QueryProgressSnapshot;
 
 use crate::metrics::OUTCOMES;
 
@@ -90,9 +90,9 @@ impl SqlQueryMetrics {
 
 #[cfg(test)]
 mod tests {
-    use sheaf_cluster::id::{Millis, StageId, Step, Term, WorkerId};
-    use sheaf_cluster::stage::StagePlan;
-    use sheaf_cluster::{SchedulerEvent, SchedulingOptions};
+    use sheaf_cluster_scheduler::id::{Millis, StageId, Step, Term, WorkerId};
+    use sheaf_cluster_scheduler::stage::StagePlan;
+    use sheaf_cluster_scheduler::{SchedulerEvent, SchedulingOptions};
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use sheaf_consensus::RaftStatistics;
-use sheaf_runtime::metrics::{CounterMetric, GaugeMetric, MetricsRegistry};
+use sheaf_cluster_consensus::RaftStatistics;
+use sheaf_cluster_runtime::metrics::{CounterMetric, GaugeMetric, MetricsRegistry};
 
 /// The metrics of this member's role in its group.
 pub(super) struct RaftRoleMetrics {

@@ -1,6 +1,6 @@
 //! Prometheus metrics for schema inference on workers.
 
-use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry};
+use sheaf_cluster_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry};
 
 /// The metrics of schema inference; cheap to clone.
 #[derive(Clone)]

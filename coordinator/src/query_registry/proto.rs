@@ -3,9 +3,9 @@
 //! The protobuf schema calls an ad-hoc query a `question` and its client the `asker`. These names are kept for
 //! compatibility.
 
+use sheaf_cluster_runtime::auth::ConnectionOrigin;
 use sheaf_proto::v1;
-use sheaf_query::{QueryProgressSnapshot, QueryStageProgress, TaskMetricSummary};
-use sheaf_runtime::auth::ConnectionOrigin;
+use sheaf_sql_distributed::{QueryProgressSnapshot, QueryStageProgress, TaskMetricSummary};
 use tonic::Request;
 
 use super::{QueryEndState, QueryEntry, QueryOwner, QueryWait};

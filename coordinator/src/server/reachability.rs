@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use sheaf_cluster::id::Millis;
-use sheaf_consensus::{MemberConnectivity, RaftNode};
+use sheaf_cluster_consensus::{MemberConnectivity, RaftNode};
+use sheaf_cluster_scheduler::id::Millis;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::DiagnosticCode;
-use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 

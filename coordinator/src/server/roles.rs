@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use sheaf_consensus::{ConsensusError, ConsensusLog, RaftNode};
+use sheaf_cluster_consensus::{ConsensusError, ConsensusLog, RaftNode};
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::DiagnosticCode;
-use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

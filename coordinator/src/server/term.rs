@@ -8,11 +8,17 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use sheaf_cluster::id::{Millis, Term};
-use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
-use sheaf_cluster::{SchedulerStateMachine, SchedulingOptions};
-use sheaf_consensus::{ConsensusError, ConsensusLog};
+use sheaf_cluster_consensus::{ConsensusError, ConsensusLog};
+use sheaf_cluster_runtime::connect::ClusterPeers;
+use sheaf_cluster_scheduler::id::{Millis, Term};
+use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, JobState};
+use sheaf_cluster_scheduler::{SchedulerStateMachine, SchedulingOptions};
+use sheaf_data_storage::documents::DocumentStore;
+use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
+use sheaf_model_registry::models::ModelRegistry;
+use sheaf_model_score::sql_models::open_model_source;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::access_service_server::AccessServiceServer;
 use sheaf_proto::v1::data_service_server::DataServiceServer;
@@ -22,14 +28,8 @@ use sheaf_proto::v1::node_service_server::NodeServiceServer;
 use sheaf_proto::v1::query_service_server::QueryServiceServer;
 use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
 use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
-use sheaf_query::DistributedQueryRunner;
-use sheaf_registry::models::ModelRegistry;
-use sheaf_runtime::connect::ClusterPeers;
-use sheaf_score::sql_models::open_model_source;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::documents::DocumentStore;
-use sheaf_storage::json_store::JsonStore;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_sql_distributed::DistributedQueryRunner;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -287,7 +287,7 @@ async fn start_leading(
     // The query engine uses this to connect to workers and read their shuffle data.
     let connect_to_peer = Arc::new(move |address: String| {
         let connector = connector.clone();
-        async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
+        async move { connector.open_channel(&address).await.map(sheaf_sql_distributed::shuffle_peer) }
     });
     let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer).await?;
     // Tests set this variable to check sort-merge joins on small tables.

@@ -6,14 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use sheaf_cluster_requests::inspection_task::InspectionTask;
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_requests::transfer::{self, TableUpload};
+use sheaf_data_storage::documents::join;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_proto::v1;
 use sheaf_proto::v1::data_service_server::DataService;
-use sheaf_requests::inspection_task::InspectionTask;
-use sheaf_requests::job_request::JobRequest;
-use sheaf_requests::transfer::{self, TableUpload};
-use sheaf_storage::documents::join;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::schema_pool::SchemaPool;
@@ -208,7 +208,7 @@ impl DataService for DataServiceImpl {
 
 /// Plans a job with the checks that its submission would make.
 async fn plan_request(context: &CoordinatorContext, request: JobRequest) -> Result<ValidatedJobPlan, ExecutionError> {
-    let now_ns = sheaf_storage::timestamp::now_ns();
+    let now_ns = sheaf_data_storage::timestamp::now_ns();
     let request = request.with_now(now_ns);
     tenancy::check_job_outputs(context, &request)?;
     let sources = ValidationSources { execution: &context.execution, registry: &context.registry, documents: &context.documents };

@@ -15,9 +15,9 @@ mod usage;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::id::{JobId, WorkerId};
-use sheaf_cluster::replicated_state::{ClusterLogEntry, JobOutcome, JobRecord, JobState, LogEntryReply};
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::id::{JobId, WorkerId};
+use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, JobOutcome, JobRecord, JobState, LogEntryReply};
 use sheaf_errors::{ErrorCode, NO_ROWS};
 use sheaf_proto::v1::{self, job_service_server::JobService, watch_job_response::Event as WatchEvent};
 use tokio::sync::mpsc;

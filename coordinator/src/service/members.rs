@@ -2,11 +2,11 @@
 //!
 //! Changes and backups are for cluster administrators, and are recorded in the audit log.
 
-use sheaf_consensus::{ConsensusError, RaftNode};
+use sheaf_cluster_consensus::{ConsensusError, RaftNode};
+use sheaf_cluster_runtime::connect::split_addresses;
+use sheaf_cluster_runtime::leader::not_leader_status;
 use sheaf_proto::v1;
 use sheaf_proto::v1::member_service_server::MemberService;
-use sheaf_runtime::connect::split_addresses;
-use sheaf_runtime::leader::not_leader_status;
 use tonic::{Request, Response, Status};
 use tracing::info;
 

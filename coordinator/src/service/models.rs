@@ -3,14 +3,14 @@
 use bytes::BytesMut;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_job::file::is_registry_name;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_job_spec::file::is_registry_name;
 use sheaf_model_interop::portable;
+use sheaf_model_registry::models::{AliasChangeReason, ModelRecord, RegistryError, check_alias_name, model_name};
+use sheaf_model_registry::observation::{MonitoringObservation, ObservationLog};
+use sheaf_model_score::drift_monitor::store_observation;
 use sheaf_proto::v1;
 use sheaf_proto::v1::model_service_server::ModelService;
-use sheaf_registry::models::{AliasChangeReason, ModelRecord, RegistryError, check_alias_name, model_name};
-use sheaf_registry::observation::{MonitoringObservation, ObservationLog};
-use sheaf_score::drift_monitor::store_observation;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::transfers::{UploadSlots, check_received_size, piece_range, receive_first, receive_next};

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_cluster::id::Millis;
-use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
+use sheaf_cluster_runtime::auth::{AuthenticatedPeer, ConnectionOrigin, PeerRole};
+use sheaf_cluster_runtime::pki::{
+    CertificateAuthority, CertificateSpec, EnrollmentOptions, NodeSigningRequest, PkiError, TokenError,
+};
+use sheaf_cluster_scheduler::id::Millis;
+use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1::{self, node_service_server::NodeService};
-use sheaf_runtime::auth::{AuthenticatedPeer, ConnectionOrigin, PeerRole};
-use sheaf_runtime::pki::{CertificateAuthority, CertificateSpec, EnrollmentOptions, NodeSigningRequest, PkiError, TokenError};
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::{WorkerCapabilities, WorkerRequirement};
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::{WorkerCapabilities, WorkerRequirement};
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
 use sheaf_model_spec::user_code::{ComputeDevice, UserCodeScope};
-use sheaf_query::DistributedQueryRunner;
+use sheaf_sql_distributed::DistributedQueryRunner;
 
 use crate::context::CoordinatorContext;
 use crate::event_loop::{LoopHandle, LoopInput};

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_requests::transfer::{TRANSFER_PIECE_BYTES, check_upload_size};
+use sheaf_cluster_requests::transfer::{TRANSFER_PIECE_BYTES, check_upload_size};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Status, Streaming};
 

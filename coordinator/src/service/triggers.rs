@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use sheaf_cluster_requests::trigger::JobTrigger;
 use sheaf_proto::v1;
 use sheaf_proto::v1::trigger_service_server::TriggerService;
-use sheaf_requests::trigger::JobTrigger;
 use tonic::{Request, Response, Status};
 
 use crate::access::{Caller, NamespaceRole};

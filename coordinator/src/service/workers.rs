@@ -13,21 +13,21 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
-use sheaf_cluster::id::{Step, WorkerId};
+use sheaf_cluster_runtime::auth::{ConnectionOrigin, LogDecision, LogRateLimiter};
+use sheaf_cluster_runtime::broadcast::is_transient_key;
+use sheaf_cluster_runtime::compatibility::{BuildVersions, check_compatibility, qualify_kernel_hash};
+use sheaf_cluster_runtime::hold;
+use sheaf_cluster_runtime::leader::{TERM_CONFIRMED_KEY, not_leader_status};
+use sheaf_cluster_scheduler::SchedulerEvent;
+use sheaf_cluster_scheduler::exchange::{ExchangeEvent, ExchangeMessage};
+use sheaf_cluster_scheduler::id::{Step, WorkerId};
+use sheaf_data_storage::documents::slice_clamped;
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::convert::{DecodedBlock, DecodedStage, DecodedToken, MissingFieldError};
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_request::Report;
 use sheaf_proto::v1::worker_service_server::WorkerService;
-use sheaf_query::{QueryScheduler, QuerySignal, QueryWorker};
-use sheaf_runtime::auth::{ConnectionOrigin, LogDecision, LogRateLimiter};
-use sheaf_runtime::broadcast::is_transient_key;
-use sheaf_runtime::compatibility::{BuildVersions, check_compatibility, qualify_kernel_hash};
-use sheaf_runtime::hold;
-use sheaf_runtime::leader::{TERM_CONFIRMED_KEY, not_leader_status};
-use sheaf_storage::documents::slice_clamped;
+use sheaf_sql_distributed::{QueryScheduler, QuerySignal, QueryWorker};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
@@ -341,7 +341,8 @@ fn decode_partials(request: v1::PushBlocksRequest) -> Result<PushedPartials, Mis
             (None, Some(range)) => ValueLabel::Sum(range.start..range.end),
             (None, None) => ValueLabel::Block(DecodedBlock::try_from(value.block)?.0),
         };
-        let digest = if value.present { xxhash_rust::xxh3::xxh3_64(&value.value) } else { sheaf_cluster::EMPTY_PARTIAL_DIGEST };
+        let digest =
+            if value.present { xxhash_rust::xxh3::xxh3_64(&value.value) } else { sheaf_cluster_scheduler::EMPTY_PARTIAL_DIGEST };
         values.push(PushedValue { label, value: value.present.then_some(value.value), digest });
     }
     let worker_times = request.spent.unwrap_or_default();

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use sheaf_dataflow::stage_spec::merge_outputs;
+use sheaf_data_features::stage_spec::merge_outputs;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, MergeStrategy};
 use sheaf_learn_core::exchange::ErasedReduceScatter;

@@ -1,7 +1,7 @@
 //! Audit records of the actions that users take in a namespace.
 
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::replicated_state::JobRecord;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::replicated_state::JobRecord;
 use sheaf_errors::ExecutionError;
 
 use crate::access::{self, AuditAction, AuditEvent};

@@ -4,8 +4,8 @@
 
 use std::sync::PoisonError;
 
-use sheaf_cluster::id::JobId;
-use sheaf_storage::documents::DocumentStore;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_data_storage::documents::DocumentStore;
 
 use crate::context::{CoordinatorContext, NamespaceScopes};
 
@@ -61,7 +61,7 @@ async fn select_store<'a>(shared: &'a DocumentStore, running: &'a [DocumentStore
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+    use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
 
     use super::*;
 

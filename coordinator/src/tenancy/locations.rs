@@ -1,9 +1,9 @@
 //! Names and locations of namespaces: the directory of each in the store, and the validation of its allowed locations.
 
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_requests::transfer::is_download_location;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_requests::job_request::JobRequest;
-use sheaf_requests::transfer::is_download_location;
-use sheaf_storage::stores::StoreRegistry;
 use tonic::Status;
 
 use crate::catalog::warehouse::{is_table_location, overlaps};
@@ -85,7 +85,7 @@ fn reject_outputs_in_store(stores: &StoreRegistry, store_root: &str, request: &J
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_storage::stores::StoreOptions;
+    use sheaf_data_storage::stores::StoreOptions;
 
     use super::*;
 

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_cluster::SchedulerEvent;
+use sheaf_cluster_requests::transfer::UPLOADS_DIR;
+use sheaf_cluster_scheduler::SchedulerEvent;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
-use sheaf_requests::transfer::UPLOADS_DIR;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tonic::Status;
 

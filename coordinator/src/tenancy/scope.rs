@@ -8,13 +8,13 @@
 
 use std::sync::{Arc, PoisonError};
 
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::replicated_state::JobRecord;
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::replicated_state::JobRecord;
+use sheaf_data_storage::documents::join;
 use sheaf_errors::ExecutionError;
-use sheaf_registry::models::ModelRegistry;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_sql::model_source::ModelSource;
-use sheaf_storage::documents::join;
+use sheaf_model_registry::models::ModelRegistry;
+use sheaf_sql_planner::execution_context::ExecutionContext;
+use sheaf_sql_planner::model_source::ModelSource;
 use tonic::{Response, Status};
 
 use super::locations::{namespace_directory, resolve_namespace};

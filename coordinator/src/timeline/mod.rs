@@ -5,12 +5,12 @@ mod histogram;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sheaf_cluster::id::JobId;
+use sheaf_cluster_scheduler::id::JobId;
 use sheaf_learn_core::algorithm::ProgressMetric;
+use sheaf_model_registry::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
+use sheaf_model_registry::job_result::QueryStageMetrics;
 use sheaf_proto::v1;
-use sheaf_query::{QueryProgressSnapshot, QueryProgressTracker, QueryWorker, TaskMetricSummary};
-use sheaf_registry::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
-use sheaf_registry::job_result::QueryStageMetrics;
+use sheaf_sql_distributed::{QueryProgressSnapshot, QueryProgressTracker, QueryWorker, TaskMetricSummary};
 
 use self::histogram::{ActivityHistogram, LaneKey};
 use crate::clock::now;

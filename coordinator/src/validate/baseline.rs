@@ -1,11 +1,11 @@
 //! Resolves and loads baseline models: registered models against which a job's metric thresholds (`evaluate.limits`)
 //! and promotion rule compare its own model.
 
-use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::Job;
-use sheaf_registry::models::{ModelId, ModelRegistry, RegistryError};
-use sheaf_storage::documents::DocumentStore;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::{ModelId, ModelRegistry, RegistryError};
 
 /// The job-file path to which baseline errors are attributed.
 const ERROR_PATH: &str = "evaluate.limits";

@@ -1,12 +1,12 @@
 //! Validation of the `evaluate` section against the task, the prepared columns and the model registry.
 
-use sheaf_dataflow::custom_metrics::CustomMetricPlan;
-use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::features::FeatureType;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::custom_metrics::CustomMetricPlan;
+use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::features::FeatureType;
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_model_spec::task::{PredictionTask, TaskOption};
 

@@ -4,19 +4,19 @@
 //! The model is resolved once, and the job inherits settings from the job that trained it. The merged job is then
 //! checked against the model and the data.
 
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::pipeline::ColumnUse;
-use sheaf_dataflow::plan::plan;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_cluster_requests::job_request::predict_request_for_section;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::ColumnUse;
+use sheaf_data_features::plan::plan;
+use sheaf_data_formats::types::ColumnSpec;
+use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_data_storage::error::DataError;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
-use sheaf_formats::types::ColumnSpec;
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::{ModelRecord, RegistryError};
+use sheaf_model_score::drift_monitor::DriftMonitor;
+use sheaf_model_score::existing_model_job::ExistingModelJob;
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_registry::models::{ModelRecord, RegistryError};
-use sheaf_requests::job_request::predict_request_for_section;
-use sheaf_score::drift_monitor::DriftMonitor;
-use sheaf_score::existing_model_job::ExistingModelJob;
-use sheaf_storage::error::DataError;
 
 use super::table_versions::pin_table_versions;
 use super::{
@@ -201,7 +201,7 @@ async fn plan_scoring(
     let request = predict_request_for_section(&existing.job, section, existing.model.clone())?;
     let session = sources.execution.create_session(now_ns);
     let drift_monitor = DriftMonitor::for_request(sources.registry, &request, &artifact).await?;
-    match sheaf_score::scored_output(artifact, &request, drift_monitor.as_ref(), &dataset_plan.schema)
+    match sheaf_model_score::scored_output(artifact, &request, drift_monitor.as_ref(), &dataset_plan.schema)
         .compile(dataset_plan.schema.clone(), &session)
         .map_err(ExecutionError::from)
     {

@@ -1,20 +1,20 @@
 //! Validation of a job's `monitor` section, which sets thresholds on data drift, predictions, fairness and quality,
 //! against the task and the prepared columns (the output of the `prepare` query).
 
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::output_rows::OutputRows;
-use sheaf_dataflow::pipeline::ColumnUse;
-use sheaf_dataflow::plan::plan;
-use sheaf_dataflow::score::ScorerSpec;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::output_rows::OutputRows;
+use sheaf_data_features::pipeline::ColumnUse;
+use sheaf_data_features::plan::plan;
+use sheaf_data_features::score::ScorerSpec;
+use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_data_storage::error::DataError;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::{Job, MonitorThreshold};
+use sheaf_job_spec::{Job, MonitorThreshold};
 use sheaf_learn::metrics::MetricDefinition;
+use sheaf_model_registry::models::ModelRegistry;
+use sheaf_model_score::drift_monitor::{DriftMonitor, is_monitored_type};
+use sheaf_model_score::existing_model_job::ExistingModelJob;
 use sheaf_model_spec::task::{OutputKind, PredictionTask};
-use sheaf_registry::models::ModelRegistry;
-use sheaf_score::drift_monitor::{DriftMonitor, is_monitored_type};
-use sheaf_score::existing_model_job::ExistingModelJob;
-use sheaf_storage::error::DataError;
 
 use super::evaluation::{self, check_slice_column};
 use super::{ValidationSources, unknown_metric};

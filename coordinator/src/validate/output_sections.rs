@@ -3,21 +3,21 @@
 
 use std::collections::HashSet;
 
-use sheaf_dataflow::pipeline::{ColumnUse, PipelineFitter};
-use sheaf_dataflow::plan::plan;
-use sheaf_dataflow::score::set_scoring_input;
-use sheaf_dataset::descriptor::table_read_options;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_cluster_requests::job_request::{locate_predict_error, predict_request_for_section, section_target};
+use sheaf_data_features::pipeline::{ColumnUse, PipelineFitter};
+use sheaf_data_features::plan::plan;
+use sheaf_data_features::score::set_scoring_input;
+use sheaf_data_formats::read_options;
+use sheaf_data_shards::descriptor::table_read_options;
+use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_formats::read_options;
-use sheaf_job::{Job, PredictSection};
-use sheaf_registry::models::ModelId;
-use sheaf_requests::job_request::{locate_predict_error, predict_request_for_section, section_target};
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_sql::predicate;
-use sheaf_storage::error::DataError;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_job_spec::{Job, PredictSection};
+use sheaf_model_registry::models::ModelId;
+use sheaf_sql_planner::execution_context::ExecutionContext;
+use sheaf_sql_planner::predicate;
 use sheaf_table_spec::LabelUse;
 
 /// Returns an error for each output directory that the job may not write or replace.

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::encoding::list_prediction_fields;
-use sheaf_dataflow::write_scope::WritingJob;
+use sheaf_cluster_requests::job_request::{predict_request_for_section, section_target};
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::encoding::list_prediction_fields;
+use sheaf_data_features::write_scope::WritingJob;
+use sheaf_data_formats::text_output::check_line_column;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_formats::text_output::check_line_column;
-use sheaf_job::{Job, PredictSection, PredictionDetails};
+use sheaf_job_spec::{Job, PredictSection, PredictionDetails};
 use sheaf_learn::model::conformal::BOUND_COLUMNS;
-use sheaf_requests::job_request::{predict_request_for_section, section_target};
-use sheaf_score::existing_model_job::ExistingModelJob;
+use sheaf_model_score::existing_model_job::ExistingModelJob;
 
 use super::{ValidatedJobPlan, ValidationSources, task_of};
 
@@ -82,7 +82,9 @@ async fn columns_of_existing_model(
     let artifact = ModelArtifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
     let request = predict_request_for_section(&existing.job, section, existing.model.clone())?;
     let session = sources.execution.create_session(now_ns);
-    Ok(sheaf_score::scored_output(artifact, &request, None, input_schema).compile(Arc::clone(input_schema), &session)?.schema())
+    Ok(sheaf_model_score::scored_output(artifact, &request, None, input_schema)
+        .compile(Arc::clone(input_schema), &session)?
+        .schema())
 }
 
 /// Returns the columns that the job's model will write, as far as they are known before training, and whether that list

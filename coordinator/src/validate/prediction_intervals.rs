@@ -1,7 +1,7 @@
 //! Validation of prediction intervals, and of the uses of their metrics, in a job that trains a model.
 
 use sheaf_errors::JobError;
-use sheaf_job::{FOLDS, Job};
+use sheaf_job_spec::{FOLDS, Job};
 use sheaf_learn::metrics::INTERVAL_METRICS;
 use sheaf_model_spec::task::PredictionTask;
 

@@ -3,12 +3,12 @@
 //! Every candidate learner must be compatible with the columns. So must every listed value and range endpoint of a
 //! feature preprocessing parameter that the search varies.
 
-use sheaf_dataflow::pipeline::{PipelineFitter, expand_auto};
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::pipeline::{PipelineFitter, expand_auto};
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::{Job, MAX_TRIALS, PredictionDetails};
+use sheaf_job_spec::{Job, MAX_TRIALS, PredictionDetails};
 use sheaf_learn::search::SearchCandidate;
-use sheaf_sql::execution_context::ExecutionContext;
+use sheaf_sql_planner::execution_context::ExecutionContext;
 
 use super::{check_features, static_errors};
 
@@ -21,7 +21,7 @@ pub(super) async fn expand_before_profiling(
     if !job.train.as_ref().is_some_and(|train| train.is_auto()) {
         return Ok(None);
     }
-    let schema = sheaf_dataflow::plan::plan(job, execution, now_ns).await?.schema;
+    let schema = sheaf_data_features::plan::plan(job, execution, now_ns).await?.schema;
     Ok(expand_auto(job, &schema, &[]).map_err(ExecutionError::job)?.map(|expanded| expanded.job))
 }
 

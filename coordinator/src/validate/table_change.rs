@@ -1,8 +1,8 @@
 //! Validation of a job whose `prepare` is a `MERGE`, `UPDATE`, `DELETE` or `OPTIMIZE`.
 
-use sheaf_dataflow::table_change::{AffectedFiles, ChangePlanner};
+use sheaf_data_features::table_change::{AffectedFiles, ChangePlanner};
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
 use sheaf_table_spec::table_change::ChangeOperation;
 
 use super::{ValidatedJobPlan, ValidationSources, describe_plan, output_sections};

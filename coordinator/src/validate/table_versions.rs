@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use sheaf_data_formats::table::versions::VersionResolver;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::ExecutionError;
-use sheaf_formats::table::versions::VersionResolver;
-use sheaf_job::Job;
-use sheaf_job::table_versions::PREDICT_TABLES;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_job_spec::Job;
+use sheaf_job_spec::table_versions::PREDICT_TABLES;
 
 /// Pins the tables of a job that are not pinned yet. The models that its SQL calls must be pinned.
 pub async fn pin_table_versions(stores: &StoreRegistry, job: &mut Job) -> Result<(), ExecutionError> {

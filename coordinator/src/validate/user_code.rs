@@ -1,13 +1,13 @@
 //! Validation of requests that run Python code, which is either the job's own or that of a model that it refers to.
 
 use serde::Deserialize;
-use sheaf_dataflow::artifact::PythonProvenance;
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_data_features::artifact::PythonProvenance;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::ModelId;
+use sheaf_model_score::existing_model_job::ExistingModelJob;
 use sheaf_model_spec::user_code::ComputeDevice;
-use sheaf_registry::models::ModelId;
-use sheaf_requests::job_request::JobRequest;
-use sheaf_score::existing_model_job::ExistingModelJob;
 
 use super::baseline::load_baseline;
 use crate::context::CoordinatorContext;

@@ -3,17 +3,17 @@
 //! The model is resolved once. Its features, columns and classes are reused unchanged, and any setting that would
 //! change them is rejected before the job runs.
 
-use sheaf_dataflow::artifact::ModelArtifact;
-use sheaf_dataflow::encoding::EncodingSpec;
-use sheaf_dataflow::pipeline::PipelineFitter;
-use sheaf_dataflow::plan::plan;
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::pipeline::PipelineFitter;
+use sheaf_data_features::plan::plan;
+use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_data_storage::error::DataError;
 use sheaf_errors::{ExecutionError, JobError, LearnError};
-use sheaf_job::{Job, TrainSpec};
+use sheaf_job_spec::{Job, TrainSpec};
 use sheaf_learn::algorithms::gradient_boosting::check_same_objective;
 use sheaf_learn::model::Model;
-use sheaf_registry::models::{ModelId, ModelRecord, RegistryError};
-use sheaf_storage::error::DataError;
+use sheaf_model_registry::models::{ModelId, ModelRecord, RegistryError};
 
 use super::existing_model::describe_column_use;
 use super::{

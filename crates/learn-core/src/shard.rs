@@ -1,7 +1,7 @@
 //! Encoded shards: the in-memory columnar format that algorithms and kernels read.
 //!
 //! A shard is a fixed range of a dataset's rows, and the unit of work of a worker. Each column is a plain vector, and
-//! the rows are stably grouped by data split. This module has no knowledge of files or Arrow; `sheaf-dataflow` encodes
+//! the rows are stably grouped by data split. This module has no knowledge of files or Arrow; `sheaf-data-features` encodes
 //! the shards.
 
 mod f32_column;

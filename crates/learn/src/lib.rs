@@ -1,7 +1,7 @@
 //! The learners, models and metrics, and the registry of all distributed algorithms.
 //!
 //! Each algorithm is a [`sheaf_learn_core::algorithm::DistributedAlgorithm`], and [`registry`] looks them up by name. Tree
-//! growth is in `sheaf-trees`, and the statistics of columns are in `sheaf-statistics`.
+//! growth is in `sheaf-learn-trees`, and the statistics of columns are in `sheaf-learn-statistics`.
 //!
 //! The crate is pure. It uses no tokio, files, clocks or sources of entropy.
 

@@ -33,10 +33,10 @@ use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_learn_trees::isolation::model::IsolationModel;
+use sheaf_learn_trees::model::TreeModel;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::isolation::model::IsolationModel;
-use sheaf_trees::model::TreeModel;
 
 use self::decided::{DEFAULT_THRESHOLD, DecidedModel};
 use crate::clusters::model::ClusterModel;

@@ -7,13 +7,13 @@ use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
-use sheaf_model_spec::task::PredictionTask;
-use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::profile::{
+use sheaf_learn_statistics::profile::{
     ColumnProfile, PROFILE_SAMPLE_ROWS, ProfileSampler, ProfileValue, count_finite_numbers, profile_from_counts,
 };
-use sheaf_statistics::vocabulary::VocabularyValue;
-use sheaf_statistics::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
+use sheaf_learn_statistics::vocabulary::VocabularyValue;
+use sheaf_learn_statistics::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::partial::MergeablePartial;
 
 use crate::model::{Model, most_probable_class};
 

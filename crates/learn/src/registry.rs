@@ -9,12 +9,12 @@ use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_errors::suggest::{closest_name, normalize_name};
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
-use sheaf_model_spec::task::PredictionTask;
-use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::{
+use sheaf_learn_statistics::{
     category_targets, counts, covariance, duplicates, examples, moments, power_transform, profile, quantiles, row_sketch, strata,
     target_association, target_summary, term_vocabulary, vocabulary, word_vectors,
 };
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_numeric::simd::SimdLevel;
 
 use crate::algorithms::glm::summary;
 use crate::algorithms::{

@@ -16,9 +16,9 @@ use sheaf_learn_core::kernels::feature_rows::add_scaled;
 use sheaf_learn_core::model_kind::{ModelScorer, check_shape};
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_learn_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
 use crate::model::Model;
 use crate::model::ensemble::EnsembleScorer;

@@ -14,11 +14,11 @@ use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm};
 use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data};
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_learn_statistics::SinglePassAlgorithm;
+use sheaf_learn_statistics::value_grid::GridPass;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::SinglePassAlgorithm;
-use sheaf_statistics::value_grid::GridPass;
 
 use crate::model::FitResult;
 

@@ -9,8 +9,8 @@ use sheaf_learn::metrics::MetricsOutput;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
-use sheaf_statistics::moments::MomentsOutput;
-use sheaf_statistics::profile::{ColumnProfile, PROBABILITIES, PROFILE_SAMPLE_ROWS, ProfileOutput};
+use sheaf_learn_statistics::moments::MomentsOutput;
+use sheaf_learn_statistics::profile::{ColumnProfile, PROBABILITIES, PROFILE_SAMPLE_ROWS, ProfileOutput};
 
 use crate::common::{self, MmixRng, TestDataset, assert_independent_of_workers, program, run};
 

@@ -20,9 +20,9 @@ use sheaf_learn_core::program::{
 };
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn_core::shared_merger::SharedMerger;
+use sheaf_learn_trees::params::TreeBatchLimits;
 use sheaf_numeric::reduction_tree::{covering_blocks, reduce};
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::params::TreeBatchLimits;
 
 use crate::common::MmixRng;
 

@@ -8,13 +8,13 @@ use serde_json::json;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
+use sheaf_learn_statistics::counts::CountsOutput;
+use sheaf_learn_statistics::duplicates::DuplicatesOutput;
+use sheaf_learn_statistics::moments::MomentsOutput;
+use sheaf_learn_statistics::quantiles::QuantilesOutput;
+use sheaf_learn_statistics::target_summary::TargetSummaryOutput;
+use sheaf_learn_statistics::vocabulary::{VocabularyOutput, VocabularyValue};
 use sheaf_numeric::hash::physical_row_id;
-use sheaf_statistics::counts::CountsOutput;
-use sheaf_statistics::duplicates::DuplicatesOutput;
-use sheaf_statistics::moments::MomentsOutput;
-use sheaf_statistics::quantiles::QuantilesOutput;
-use sheaf_statistics::target_summary::TargetSummaryOutput;
-use sheaf_statistics::vocabulary::{VocabularyOutput, VocabularyValue};
 
 use crate::common::{self, MmixRng, TestDataset, assert_independent_of_workers, program, run};
 

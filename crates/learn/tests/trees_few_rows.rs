@@ -7,8 +7,8 @@
 
 use serde_json::{Value, json};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_trees::model::TreeModel;
-use sheaf_trees::shap::contributions;
+use sheaf_learn_trees::model::TreeModel;
+use sheaf_learn_trees::shap::contributions;
 
 use crate::common;
 

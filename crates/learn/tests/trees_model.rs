@@ -8,13 +8,13 @@ use sheaf_learn::model::Model;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::{ProgramSpec, run};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_trees::category_encoding::CategoryEncoding;
+use sheaf_learn_trees::category_set::CategorySet;
+use sheaf_learn_trees::importance::importance;
+use sheaf_learn_trees::model::TreeModel;
+use sheaf_learn_trees::shap::{contributions, contributions_with_simd_level};
+use sheaf_learn_trees::tree::DecisionTree;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::category_encoding::CategoryEncoding;
-use sheaf_trees::category_set::CategorySet;
-use sheaf_trees::importance::importance;
-use sheaf_trees::model::TreeModel;
-use sheaf_trees::shap::{contributions, contributions_with_simd_level};
-use sheaf_trees::tree::DecisionTree;
 
 use crate::common::{self, MmixRng};
 

@@ -10,12 +10,12 @@ use sheaf_learn::model::Model;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_trees::importance::importance;
+use sheaf_learn_trees::model::TreeModel;
+use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::shap::contributions;
+use sheaf_learn_trees::tree::DecisionTree;
 use sheaf_numeric::math;
-use sheaf_trees::importance::importance;
-use sheaf_trees::model::TreeModel;
-use sheaf_trees::objective::LinkFunction;
-use sheaf_trees::shap::contributions;
-use sheaf_trees::tree::DecisionTree;
 
 use crate::common::{self, MmixRng};
 

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::artifact::ModelArtifact;
+use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
-use sheaf_registry::models::ModelRecord;
-use sheaf_storage::documents::DocumentStore;
+use sheaf_model_registry::models::ModelRecord;
 
 /// The bytes that every portable model file starts with.
 pub const MAGIC_PREFIX: &[u8] = b"{\"sheaf_model\":";

@@ -12,10 +12,10 @@ use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{DataType, Float64Type};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
-use sheaf_dataflow::score::ScorerSpec;
+use sheaf_data_features::score::ScorerSpec;
+use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
 use sheaf_model_interop::import::{ImportOptions, ImportedModel, import};
-use sheaf_sql::session::create_session;
-use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_sql_planner::session::create_session;
 
 fn fixture_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/foreign")

@@ -1,9 +1,9 @@
 //! Conversions for `common.proto`: stage ids, fencing tokens, blocks (aligned subtrees of the reduction tree over
 //! shards), and worker capabilities.
 
-use sheaf_cluster::WorkerCapabilities;
-use sheaf_cluster::coverage::ShardBlock;
-use sheaf_cluster::id::{FencingToken, Generation, JobId, StageId, Term};
+use sheaf_cluster_scheduler::WorkerCapabilities;
+use sheaf_cluster_scheduler::coverage::ShardBlock;
+use sheaf_cluster_scheduler::id::{FencingToken, Generation, JobId, StageId, Term};
 
 use crate::v1;
 

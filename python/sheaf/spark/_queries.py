@@ -2,7 +2,7 @@
 
 A plain SELECT from one view becomes DataFrame operators, so it keeps the view's row key. The engine resolves any other
 query, and its rows are identified by their values. FOR FRAME makes the engine return their order as further columns;
-see `crates/spark/src/translate/row_order.rs`.
+see `crates/sql-spark/src/translate/row_order.rs`.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use sheaf_data_storage::timestamp::now_ns;
 use sheaf_errors::DiagnosticCode;
-use sheaf_storage::timestamp::now_ns;
 
 /// A kind of fault that a test injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Holding a job in a query or in training, so that a fault does not have to race it. See [`sheaf_runtime::hold`].
+//! Holding a job in a query or in training, so that a fault does not have to race it. See [`sheaf_cluster_runtime::hold`].
 
 use std::path::PathBuf;
 

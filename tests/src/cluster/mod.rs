@@ -24,13 +24,13 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 use sheaf_client::connect::ClusterConnection;
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_runtime::auth::PeerRole;
+use sheaf_cluster_runtime::connect::{ClusterCredentials, ConnectionTarget};
+use sheaf_cluster_runtime::hold::HOLD_VARIABLE;
+use sheaf_cluster_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
 use sheaf_errors::DiagnosticCode;
-use sheaf_job::file::{self, JobOverrides, JobSource};
-use sheaf_requests::job_request::JobRequest;
-use sheaf_runtime::auth::PeerRole;
-use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget};
-use sheaf_runtime::hold::HOLD_VARIABLE;
-use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
+use sheaf_job_spec::file::{self, JobOverrides, JobSource};
 
 use self::group::CoordinatorGroup;
 use crate::chaos::{FaultHistory, HUB_HOST, InjectedFault};
@@ -46,7 +46,7 @@ pub use options::{ClusterOptions, GroupNetwork, GroupOptions, MemberLaunchOption
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The value of `SHEAF_LOG` for servers. It includes the scheduling events that tests use as evidence.
-const LOG_FILTER: &str = "info,sheaf_coordinator::event_loop=debug,sheaf_query=debug";
+const LOG_FILTER: &str = "info,sheaf_coordinator::event_loop=debug,sheaf_sql_distributed=debug";
 
 /// The running coordinators and workers of a test.
 #[derive(Debug)]

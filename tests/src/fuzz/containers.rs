@@ -1,7 +1,7 @@
 //! Fuzz targets: the checks of ORC files and Excel workbooks. They have no reliable checksums, so a file whose schema can be
 //! read may still fail to scan.
 
-use sheaf_dataset::inspect;
+use sheaf_data_shards::inspect;
 use sheaf_table_spec::TableSpec;
 
 use super::{FuzzTarget, InputParser, ScratchStore, list_repository_files};

@@ -14,9 +14,9 @@ use arrow::ipc::writer::StreamWriter;
 use serde_json::json;
 use sheaf_model_interop::import as importer;
 use sheaf_model_interop::import::ImportOptions;
+use sheaf_model_registry::models::ModelRegistry;
+use sheaf_model_serve::{ModelServer, ServeOptions};
 use sheaf_model_spec::user_code::UserCodeRunner;
-use sheaf_registry::models::ModelRegistry;
-use sheaf_serve::{ModelServer, ServeOptions};
 
 use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds, model_import};
 

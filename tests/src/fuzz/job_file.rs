@@ -1,6 +1,6 @@
 //! Fuzz target: job files, from YAML to a job or to rendered error messages.
 
-use sheaf_job::file::{self, JobOverrides, JobSource};
+use sheaf_job_spec::file::{self, JobOverrides, JobSource};
 
 use super::{FuzzTarget, InputParser, copy_seeds, list_repository_files};
 

@@ -21,7 +21,7 @@ mod table_file;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
 use tokio::runtime::Runtime;
 
 use crate::simulation::rng::SeededRng;

@@ -1,7 +1,7 @@
 //! Fuzz targets: the small languages in the arguments of Spark's functions. An input is a pattern or a path, a line break,
 //! and the text that it is applied to.
 
-use sheaf_sql::session::create_session;
+use sheaf_sql_planner::session::create_session;
 
 use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds};
 

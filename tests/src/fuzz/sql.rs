@@ -1,11 +1,11 @@
 //! Fuzz target: SQL text, through the size limits, the rewrites of the syntax tree and the logical optimizer. Nothing
 //! is executed.
 
-use sheaf_dataset::query::QueryRequest;
-use sheaf_dataset::query::planned_query::AdhocQueryPlan;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_sql::predicate;
-use sheaf_sql::session::create_session;
+use sheaf_data_shards::query::QueryRequest;
+use sheaf_data_shards::query::planned_query::AdhocQueryPlan;
+use sheaf_sql_planner::execution_context::ExecutionContext;
+use sheaf_sql_planner::predicate;
+use sheaf_sql_planner::session::create_session;
 use sheaf_table_spec::TableSpec;
 
 use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds};

@@ -1,6 +1,6 @@
 //! Shared driver of the file format fuzz targets. It writes an input to a file and reads that file as a table.
 
-use sheaf_dataset::inspect;
+use sheaf_data_shards::inspect;
 use sheaf_table_spec::TableSpec;
 
 use super::{InputParser, ScratchStore};

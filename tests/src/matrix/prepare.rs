@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use sheaf_registry::job_history::activity_file;
+use sheaf_model_registry::job_history::activity_file;
 
 use super::{ScenarioConfig, ScenarioMeasurements, model_hash};
 use crate::chaos::{ChaosRng, MemoryCgroup};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use arrow::array::RecordBatch;
-use sheaf_sql::local::LocalSqlSession;
-use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_sql_planner::local::LocalSqlSession;
 use tokio::runtime::Runtime;
 
 use super::result_set::ResultSet;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use sheaf_client::connect::connect_query_service;
 use sheaf_client::embedded::QueryClient;
-use sheaf_dataset::query::wire::QueryResultDecoder;
+use sheaf_data_shards::query::wire::QueryResultDecoder;
 use sheaf_errors::JobError;
 use sheaf_proto::v1::RunQueryRequest;
 use sheaf_proto::v1::run_query_response::Part;

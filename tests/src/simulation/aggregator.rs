@@ -4,7 +4,7 @@
 //! It mirrors the per-stage thread of the real coordinator, and processes its commands in order, each after a random
 //! delay.
 
-use sheaf_cluster::StageId;
+use sheaf_cluster_scheduler::StageId;
 
 use super::event_queue::SimEvent;
 use super::invariants::SimObservation;

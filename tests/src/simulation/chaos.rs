@@ -1,6 +1,6 @@
 //! Fault injection during the chaos period, and the repair of all faults when it ends.
 
-use sheaf_cluster::{CheckpointLocation, SchedulerEvent};
+use sheaf_cluster_scheduler::{CheckpointLocation, SchedulerEvent};
 
 use super::coverage::FailoverSituation;
 use super::event_queue::{EventOwner, FaultRepair, SimEvent};

@@ -1,6 +1,6 @@
 //! The state of a simulated client. Its events are handled in [`super::clients`].
 
-use sheaf_cluster::{JobId, Millis};
+use sheaf_cluster_scheduler::{JobId, Millis};
 
 use super::event_queue::{ClientAction, EventOwner};
 use super::job::{JobSpec, JobSubmission, PoisonKind, PoisonShard};

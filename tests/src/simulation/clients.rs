@@ -2,7 +2,7 @@
 //! Some send duplicate submissions. A client stays with the leader that it has found, even a deposed one, until a
 //! request times out.
 
-use sheaf_cluster::{JobId, JobState};
+use sheaf_cluster_scheduler::{JobId, JobState};
 
 use super::event_queue::{ClientAction, EventOwner, SimEvent};
 use super::invariants::SimObservation;

@@ -1,7 +1,7 @@
 //! The replicated log of a simulated coordinator. It connects the Raft model to the disk, the network, the production
 //! `ReplicatedState` and the leadership terms.
 
-use sheaf_cluster::ClusterLogEntry;
+use sheaf_cluster_scheduler::ClusterLogEntry;
 
 use super::coordinator_state::{LatestElection, LeaderState};
 use super::coverage::FailoverSituation;

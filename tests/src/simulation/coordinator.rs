@@ -4,7 +4,7 @@
 //! It mirrors the startup code of the real coordinator. The log, the services, the event loop, the drivers and the
 //! stage aggregators are in separate modules.
 
-use sheaf_cluster::{
+use sheaf_cluster_scheduler::{
     JobId, JobState, LogEntryReply, Millis, ReplicatedState, SchedulerEvent, SchedulerStateMachine, SchedulingOptions,
 };
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sheaf_cluster::{JobId, ReplicatedState, StageId, WorkerId};
+use sheaf_cluster_scheduler::{JobId, ReplicatedState, StageId, WorkerId};
 
 use super::disk::SimLogDisk;
 use super::driver_state::SimDriver;

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{CheckpointLocation, ClusterLogEntry, FailKind, JobId, JobOutcome, LogEntryReply, SchedulerEvent, StageId};
+use sheaf_cluster_scheduler::{
+    CheckpointLocation, ClusterLogEntry, FailKind, JobId, JobOutcome, LogEntryReply, SchedulerEvent, StageId,
+};
 
 use super::coverage::FailoverSituation;
 use super::driver_state::{DriverState, PHASES, SimDriver};
@@ -306,7 +308,7 @@ impl SimWorld {
         let watching: Vec<usize> =
             leader.watchers.iter().filter(|(watched_job, _)| watched_job == job).map(|(_, client)| *client).collect();
         for client in watching {
-            let state = sheaf_cluster::JobState::Ended(outcome.clone());
+            let state = sheaf_cluster_scheduler::JobState::Ended(outcome.clone());
             self.send_response(client, 0, Some(job.clone()), ClientResponse::State(state));
         }
     }

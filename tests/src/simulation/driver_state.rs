@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{JobOutcome, StageId};
+use sheaf_cluster_scheduler::{JobOutcome, StageId};
 
 use super::job::JobSpec;
 use super::problem::SimStageSpec;

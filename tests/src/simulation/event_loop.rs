@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_cluster::replicated_state::MAX_INLINE_CHECKPOINT_BYTES;
-use sheaf_cluster::{
+use sheaf_cluster_scheduler::replicated_state::MAX_INLINE_CHECKPOINT_BYTES;
+use sheaf_cluster_scheduler::{
     CheckpointLocation, ClusterLogEntry, FencingToken, JobOutcome, LogEntryReply, SchedulerCommand, SchedulerEvent, StageId,
     StagePlan, Step, WorkerId,
 };
@@ -141,7 +141,7 @@ impl SimWorld {
     pub fn handle_blocks(&mut self, blocks: BlockBatch) {
         let BlockBatch { worker, stage, step, token, blocks } = blocks;
         for (block, value) in blocks {
-            let block = sheaf_cluster::ShardBlock { level: block.level, index: block.index };
+            let block = sheaf_cluster_scheduler::ShardBlock { level: block.level, index: block.index };
             let digest = digest(&value);
             let event = SchedulerEvent::BlockArrived { worker, stage: stage.clone(), step, token, block, digest };
             self.send_to_scheduler(event, Some((worker, value)));

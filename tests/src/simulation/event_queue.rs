@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use sheaf_cluster::{CheckpointLocation, FencingToken, JobId, JobOutcome, StageId, Term};
+use sheaf_cluster_scheduler::{CheckpointLocation, FencingToken, JobId, JobOutcome, StageId, Term};
 
 use super::job::JobSubmission;
 use super::messages::{CallResponse, ClientRequest, ClientResponse, WorkerCall};

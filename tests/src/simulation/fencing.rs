@@ -7,7 +7,7 @@
 //! It mirrors the coordinator's `fencing` module. As there, the check and the write are not atomic. A write that has
 //! passed the check reaches the store even if another leader has been elected in the meantime.
 
-use sheaf_cluster::JobId;
+use sheaf_cluster_scheduler::JobId;
 
 use super::coverage::FailoverSituation;
 use super::event_queue::{Continuation, EventOwner, PendingWrite, SimEvent};

@@ -1,6 +1,6 @@
 //! Simulated jobs: their specifications, poison shards and expected results.
 
-use sheaf_cluster::Millis;
+use sheaf_cluster_scheduler::Millis;
 
 use super::problem::SimStageSpec;
 use super::rng::{FNV_OFFSET_BASIS, fnv};

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_cluster::{FencingToken, JobId, JobState, StageId, Step, Term, WorkerId};
+use sheaf_cluster_scheduler::{FencingToken, JobId, JobState, StageId, Step, Term, WorkerId};
 use sheaf_numeric::reduction_tree::ReductionBlock;
 
 use super::job::JobSubmission;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use sheaf_cluster::WorkerId;
+use sheaf_cluster_scheduler::WorkerId;
 
 use super::event_queue::{EventOwner, SimEvent};
 use super::messages::{CoordinatorFrame, WorkerFrame};

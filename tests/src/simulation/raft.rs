@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use sheaf_cluster::ClusterLogEntry;
+use sheaf_cluster_scheduler::ClusterLogEntry;
 
 use super::rng::SeededRng;
 use super::time::MS;
@@ -344,7 +344,7 @@ impl RaftNode {
 
 #[cfg(test)]
 mod tests {
-    use sheaf_cluster::Millis;
+    use sheaf_cluster_scheduler::Millis;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use sheaf_cluster::{FailKind, JobOutcome};
+use sheaf_cluster_scheduler::{FailKind, JobOutcome};
 
 use super::coverage::FailoverSituation;
 use super::mutation::SimMutation;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use sheaf_cluster::{
+use sheaf_cluster_scheduler::{
     FencingToken, JobId, Millis, SchedulerCommand, SchedulerEvent, SchedulerStateMachine, StageId, Step, WorkerId,
 };
 

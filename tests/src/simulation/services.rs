@@ -1,7 +1,7 @@
 //! The simulated gRPC services, through which a leader serves workers and clients. A deposed leader serves them too,
 //! until it steps down.
 
-use sheaf_cluster::{ClusterLogEntry, JobId, LogEntryReply, Millis, SchedulerEvent, WorkerId};
+use sheaf_cluster_scheduler::{ClusterLogEntry, JobId, LogEntryReply, Millis, SchedulerEvent, WorkerId};
 
 use super::coverage::FailoverSituation;
 use super::event_queue::{Continuation, EventOwner, JobRead, SimEvent};

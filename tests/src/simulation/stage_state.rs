@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use sheaf_cluster::{FencingToken, Step};
+use sheaf_cluster_scheduler::{FencingToken, Step};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::program::{DistributedProgram, ProgramState};

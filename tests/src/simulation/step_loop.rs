@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use sheaf_cluster::exchange::ExchangeMessage;
-use sheaf_cluster::step_loop::{StepLoopCommand, StepLoopEvent};
-use sheaf_cluster::{FencingToken, Millis, SchedulerEvent, StageId, Step, WorkerId};
+use sheaf_cluster_scheduler::exchange::ExchangeMessage;
+use sheaf_cluster_scheduler::step_loop::{StepLoopCommand, StepLoopEvent};
+use sheaf_cluster_scheduler::{FencingToken, Millis, SchedulerEvent, StageId, Step, WorkerId};
 
 use super::coverage::FailoverSituation;
 use super::event_queue::SimEvent;

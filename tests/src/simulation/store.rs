@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::JobId;
+use sheaf_cluster_scheduler::JobId;
 
 use super::rng::{FNV_OFFSET_BASIS, SeededRng, fnv};
 use super::time::MS;

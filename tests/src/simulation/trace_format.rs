@@ -1,6 +1,6 @@
 //! Formats scheduler events, commands, log entries and store writes as compact trace lines.
 
-use sheaf_cluster::{ClusterLogEntry, LogEntryReply, SchedulerCommand, SchedulerEvent};
+use sheaf_cluster_scheduler::{ClusterLogEntry, LogEntryReply, SchedulerCommand, SchedulerEvent};
 
 use super::store::StoreWrite;
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use sheaf_cluster::{FencingToken, StageId, Term, WorkerId};
+use sheaf_cluster_scheduler::{FencingToken, StageId, Term, WorkerId};
 use sheaf_numeric::reduction_tree::ReductionBlock;
 
 use super::coverage::FailoverSituation;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_cluster::{FencingToken, StageId, Step, Term, WorkerId};
+use sheaf_cluster_scheduler::{FencingToken, StageId, Step, Term, WorkerId};
 use sheaf_numeric::reduction_tree::ReductionBlock;
 
 use super::event_queue::{EventOwner, SimEvent};

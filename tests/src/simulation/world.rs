@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use sheaf_cluster::{JobId, SchedulerEvent, WorkerId};
+use sheaf_cluster_scheduler::{JobId, SchedulerEvent, WorkerId};
 
 use super::client_state::SimClient;
 use super::coordinator_state::{CoordinatorMachine, LatestElection};

@@ -3,6 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use sheaf_cluster_requests::trigger::{JobTemplate, JobTrigger, TriggerCondition};
+use sheaf_cluster_runtime::api_token::ApiToken;
+use sheaf_cluster_runtime::auth::listed_methods;
+use sheaf_cluster_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, connect, connect_for_enrollment};
+use sheaf_cluster_runtime::pki::CertificateAuthority;
+use sheaf_cluster_runtime::tls::TlsFiles;
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1;
 use sheaf_proto::v1::access_service_client::AccessServiceClient;
@@ -12,12 +18,6 @@ use sheaf_proto::v1::member_service_client::MemberServiceClient;
 use sheaf_proto::v1::model_service_client::ModelServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_proto::v1::trigger_service_client::TriggerServiceClient;
-use sheaf_requests::trigger::{JobTemplate, JobTrigger, TriggerCondition};
-use sheaf_runtime::api_token::ApiToken;
-use sheaf_runtime::auth::listed_methods;
-use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, connect, connect_for_enrollment};
-use sheaf_runtime::pki::CertificateAuthority;
-use sheaf_runtime::tls::TlsFiles;
 use sheaf_tests::process::{run_to_completion, wait_for};
 use sheaf_tests::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 use tonic::{Code, Status};

@@ -43,14 +43,14 @@ fn list_paths<'a>(source: &'a str, function_start: &str) -> Vec<&'a str> {
 
 #[test]
 fn every_route_in_the_source_has_a_case() {
-    let served = list_paths(include_str!("../../../crates/serve/src/routes.rs"), "pub fn router(");
+    let served = list_paths(include_str!("../../../crates/model-serve/src/routes.rs"), "pub fn router(");
     assert!(served.len() >= 16, "the router was not parsed correctly: {served:?}");
     for path in served {
         let is_model_route = |route: &str| route.strip_prefix("/v2/models/{name}") == Some(path);
         let is_protected = PROTECTED_ROUTES.iter().any(|(_, route)| *route == path || is_model_route(route));
         assert!(is_protected || HEALTH_ROUTES.contains(&path), "add the route {path} of `sheaf serve` to this file");
     }
-    assert_eq!(list_paths(include_str!("../../../crates/runtime/src/admin.rs"), "Router::new()"), ADMIN_ROUTES);
+    assert_eq!(list_paths(include_str!("../../../crates/cluster-runtime/src/admin.rs"), "Router::new()"), ADMIN_ROUTES);
 }
 
 /// Sends a request, with one row as the body of a POST, and returns the status code.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use sheaf_runtime::api_token::ApiToken;
+use sheaf_cluster_runtime::api_token::ApiToken;
 use sheaf_tests::ClusterOptions;
 use sheaf_tests::cluster::NodeProcess;
 use sheaf_tests::process::wait_for;

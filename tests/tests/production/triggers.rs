@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::Value;
+use sheaf_data_storage::timestamp::{format_rfc3339, now_ns};
 use sheaf_errors::DiagnosticCode;
-use sheaf_storage::timestamp::{format_rfc3339, now_ns};
 use sheaf_tests::cluster::DEFAULT_TIMEOUT;
 use sheaf_tests::process::http_get;
 use sheaf_tests::{TestCluster, TestRowGenerator, write_table};

@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use sheaf_cluster_runtime::auth::{HEALTH_METHODS, PeerRole};
+use sheaf_cluster_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget};
+use sheaf_cluster_runtime::pki::{CertificateAuthority, CertificateSpec, EnrollmentOptions, write_atomically};
+use sheaf_cluster_runtime::secret::ClusterSecret;
+use sheaf_cluster_runtime::tls::TlsFiles;
 use sheaf_coordinator::{Coordinator, CoordinatorOptions};
-use sheaf_runtime::auth::{HEALTH_METHODS, PeerRole};
-use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget};
-use sheaf_runtime::pki::{CertificateAuthority, CertificateSpec, EnrollmentOptions, write_atomically};
-use sheaf_runtime::secret::ClusterSecret;
-use sheaf_runtime::tls::TlsFiles;
-use sheaf_storage::stores::StoreOptions;
+use sheaf_data_storage::stores::StoreOptions;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};

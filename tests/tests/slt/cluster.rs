@@ -7,7 +7,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use sheaf_client::connect::connect_query_service;
 use sheaf_client::embedded::QueryClient;
-use sheaf_dataset::query::wire::QueryResultDecoder;
+use sheaf_data_shards::query::wire::QueryResultDecoder;
 use sheaf_errors::JobError;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::v1::{self, RunQueryRequest};

@@ -4,7 +4,7 @@
 -- case: nested_loop_outer_join
 -- Each task of a nested-loop outer join sees only its own matches.
 -- Upstream: no report found; related: apache/datafusion-ballista#1055
--- workaround: crates/sql/src/workarounds/distribution_requirements.rs
+-- workaround: crates/sql-planner/src/workarounds/distribution_requirements.rs
 -- engine: ballista
 -- actual: 18, 15
 -- correct: 16, 15
@@ -13,7 +13,7 @@ SELECT count(*), count(b.id) FROM parts AS a LEFT JOIN parts AS b ON b.id < a.id
 -- case: constant_lost_in_shuffle
 -- The planner omits a sort by a constant column, but the next stage does not know that it is constant.
 -- Upstream: no report found
--- workaround: crates/query/src/workarounds/reset_properties_after_shuffle.rs
+-- workaround: crates/sql-distributed/src/workarounds/reset_properties_after_shuffle.rs
 -- engine: ballista
 -- actual: error: All partition by columns should have an ordering
 -- correct: 2; 2
@@ -23,7 +23,7 @@ SELECT count(*) OVER (PARTITION BY g) FROM parts WHERE g = 1;
 -- The planner relies on a row order that a shuffle does not preserve.
 -- Without statistics, the planner repartitions even a small table.
 -- Upstream: no report found
--- workaround: crates/query/src/workarounds/reset_properties_after_shuffle.rs
+-- workaround: crates/sql-distributed/src/workarounds/reset_properties_after_shuffle.rs
 -- engine: ballista
 -- set: datafusion.execution.collect_statistics = false
 -- actual: error: All partition by columns should have an ordering
@@ -33,7 +33,7 @@ SELECT row_number() OVER (ORDER BY id), min(g) OVER (PARTITION BY id) FROM parts
 -- case: repartition_within_stage
 -- Replanning adds a repartition inside a stage, and each of its tasks returns all rows.
 -- Upstream: no report found
--- workaround: crates/query/src/stages/mod.rs
+-- workaround: crates/sql-distributed/src/stages/mod.rs
 -- engine: ballista
 -- actual: 1; 1; 3; 3
 -- correct: 1; 3
@@ -43,7 +43,7 @@ FROM l AS a LEFT JOIN l AS b ON a.g = b.g;
 -- case: merge_limit_lost_in_replanning
 -- Replanning a stage removes a merge together with its limit.
 -- Upstream: apache/datafusion#25065
--- workaround: crates/query/src/stages/mod.rs
+-- workaround: crates/sql-distributed/src/stages/mod.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_existing_sort = true
 -- actual: 1; 2; 3
@@ -54,7 +54,7 @@ WHERE r > 0 GROUP BY g;
 -- case: demoted_broadcast_join
 -- A broadcast join becomes a shuffle join, and the sort above it reads only one partition.
 -- Upstream: no report found
--- workaround: crates/query/src/stages/mod.rs
+-- workaround: crates/sql-distributed/src/stages/mod.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- ordered
@@ -65,7 +65,7 @@ SELECT x, y FROM items LEFT JOIN events ON items.k = events.k ORDER BY x, y;
 -- case: swapped_join_loses_order
 -- The sides of a hash join are swapped although a parent relies on its output order.
 -- Upstream: no report found; related: apache/datafusion-ballista#2065
--- workaround: crates/query/src/workarounds/join_barrier.rs
+-- workaround: crates/sql-distributed/src/workarounds/join_barrier.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- set: datafusion.execution.target_partitions = 1
@@ -77,7 +77,7 @@ SELECT a.y FROM events AS a JOIN events AS b USING (k) ORDER BY a.y DESC;
 -- case: constant_lost_in_replanned_join
 -- A window relies on a constant that is no longer known after a join is replanned.
 -- Upstream: no report found
--- workaround: crates/query/src/workarounds/join_barrier.rs
+-- workaround: crates/sql-distributed/src/workarounds/join_barrier.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- actual: error: All partition by columns should have an ordering
@@ -87,7 +87,7 @@ SELECT sum(c) OVER (PARTITION BY c) FROM (SELECT 1 AS c FROM items) WHERE NOT EX
 -- case: swapped_join_in_union
 -- After the sides of a join without keys are swapped, every task of a union runs that branch.
 -- Upstream: no report found; related: apache/datafusion-ballista#2184
--- workaround: crates/query/src/workarounds/stage_replanning.rs
+-- workaround: crates/sql-distributed/src/workarounds/stage_replanning.rs
 -- engine: ballista
 -- set: datafusion.optimizer.prefer_hash_join = true
 -- actual: false
@@ -97,7 +97,7 @@ SELECT count(*) = 21 FROM (SELECT g FROM parts GROUP BY g UNION ALL SELECT 9 FRO
 -- case: adaptive_union_all
 -- The adaptive planner repeats rows of UNION ALL. Sheaf turns it off.
 -- Upstream: no report found
--- workaround: crates/query/src/config.rs
+-- workaround: crates/sql-distributed/src/config.rs
 -- engine: ballista
 -- set: ballista.planner.adaptive.enabled = true
 -- actual: 4

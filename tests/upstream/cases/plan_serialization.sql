@@ -4,7 +4,7 @@
 -- case: serialized_ignore_nulls
 -- A window function loses IGNORE NULLS.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/window_ignore_nulls.rs
+-- workaround: crates/sql-planner/src/workarounds/window_ignore_nulls.rs
 -- engine: proto
 -- actual: 1; 3; NULL
 -- correct: 1; 1; 3
@@ -13,7 +13,7 @@ SELECT last_value(nullif(k, 2)) IGNORE NULLS OVER (ORDER BY k) FROM items;
 -- case: serialized_reversed_window
 -- A window function that the optimizer reversed loses its direction.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/window_ignore_nulls.rs
+-- workaround: crates/sql-planner/src/workarounds/window_ignore_nulls.rs
 -- engine: proto
 -- actual: 1, 2, 2; 2, 3, 3; 3, NULL, NULL
 -- correct: 1, NULL, 2; 2, 1, 3; 3, 2, NULL
@@ -22,7 +22,7 @@ SELECT k, lag(k) OVER (ORDER BY k) AS a, lag(k) OVER (ORDER BY k DESC) AS b FROM
 -- case: serialized_window_filter
 -- A window aggregate loses its FILTER.
 -- Upstream: no report found
--- workaround: crates/sql/src/sql/rules/windows.rs
+-- workaround: crates/sql-planner/src/sql/rules/windows.rs
 -- engine: proto
 -- actual: 3; 3; 3
 -- correct: 1; 1; 1
@@ -32,7 +32,7 @@ SELECT count(*) FILTER (WHERE k > 2) OVER () FROM items;
 -- A RANGE frame whose offset was still a string is planned differently after serialization.
 -- Only the decoded frame is known not to look ahead. Its maximum is then taken to be sorted, and the sort does nothing.
 -- Upstream: no report found
--- workaround: crates/sql/src/sql/rules/windows.rs
+-- workaround: crates/sql-planner/src/sql/rules/windows.rs
 -- engine: proto
 -- ordered
 -- actual: NULL; 1; 2
@@ -42,7 +42,7 @@ SELECT max(k) OVER (ORDER BY k RANGE BETWEEN 2 PRECEDING AND 1 PRECEDING) AS m F
 -- case: serialized_empty_grouping_sets
 -- Grouping sets that are all empty return no rows after serialization.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/empty_grouping_sets.rs
+-- workaround: crates/sql-planner/src/workarounds/empty_grouping_sets.rs
 -- engine: proto
 -- actual: no rows
 -- correct: 6; 6
@@ -51,7 +51,7 @@ SELECT sum(k) FROM items GROUP BY GROUPING SETS ((), ());
 -- case: serialized_deep_plan
 -- A deeply nested plan exceeds protobuf's recursion limit.
 -- Upstream: apache/datafusion#18602
--- workaround: crates/query/src/workarounds/deep_plans.rs
+-- workaround: crates/sql-distributed/src/workarounds/deep_plans.rs
 -- engine: proto
 -- actual: error: recursion limit reached
 -- correct: 1; 2; 3

@@ -4,7 +4,7 @@
 -- case: distinct_from_precedence
 -- `IS DISTINCT FROM` takes a following AND or OR into its right operand.
 -- Upstream: apache/datafusion#23692; fixed by apache/datafusion-sqlparser-rs#2436
--- workaround: crates/sql/src/workarounds/distinct_from_precedence.rs
+-- workaround: crates/sql-planner/src/workarounds/distinct_from_precedence.rs
 -- actual: true
 -- correct: false
 SELECT true IS DISTINCT FROM true AND false;
@@ -12,7 +12,7 @@ SELECT true IS DISTINCT FROM true AND false;
 -- case: ignore_nulls_after_nested_call
 -- IGNORE NULLS after a nested call is attached to that call and ignored.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/ignore_nulls_placement.rs
+-- workaround: crates/sql-planner/src/workarounds/ignore_nulls_placement.rs
 -- actual: NULL; NULL
 -- correct: 5; NULL
 SELECT first_value(abs(v) IGNORE NULLS) OVER (ORDER BY i) FROM (VALUES (1, NULL), (2, 5)) AS t (i, v);
@@ -20,7 +20,7 @@ SELECT first_value(abs(v) IGNORE NULLS) OVER (ORDER BY i) FROM (VALUES (1, NULL)
 -- case: aggregate_name_collision
 -- Aggregates that differ only in parentheses or casts get the same name and are rejected.
 -- Upstream: apache/datafusion#18975
--- workaround: crates/sql/src/workarounds/aggregate_name_collisions.rs
+-- workaround: crates/sql-planner/src/workarounds/aggregate_name_collisions.rs
 -- actual: error: duplicate unqualified field name
 -- correct: 200, 66
 SELECT sum((k + 1) * x) AS a, sum(k + 1 * x) AS b FROM items;
@@ -28,7 +28,7 @@ SELECT sum((k + 1) * x) AS a, sum(k + 1 * x) AS b FROM items;
 -- case: using_in_outer_join
 -- The common column of USING is null for unmatched rows of an outer join.
 -- Upstream: apache/datafusion#22881
--- workaround: crates/sql/src/sql/syntax/using.rs
+-- workaround: crates/sql-planner/src/sql/syntax/using.rs
 -- actual: 2; 2; 3; NULL
 -- correct: 1; 2; 2; 3
 SELECT k FROM events FULL JOIN items USING (k);
@@ -36,7 +36,7 @@ SELECT k FROM events FULL JOIN items USING (k);
 -- case: named_window_inheritance
 -- A window that extends a named window loses its PARTITION BY.
 -- Upstream: no report found
--- workaround: crates/sql/src/sql/syntax/named_windows.rs
+-- workaround: crates/sql-planner/src/sql/syntax/named_windows.rs
 -- actual: 11; 18; 5
 -- correct: 11; 5; 7
 SELECT sum(y) OVER (w ORDER BY y) FROM events WINDOW w AS (PARTITION BY k);
@@ -44,7 +44,7 @@ SELECT sum(y) OVER (w ORDER BY y) FROM events WINDOW w AS (PARTITION BY k);
 -- case: wildcard_ilike
 -- `* ILIKE` is ignored.
 -- Upstream: no report found
--- workaround: crates/sql/src/sql/syntax/wildcard.rs
+-- workaround: crates/sql-planner/src/sql/syntax/wildcard.rs
 -- actual: 1, 10
 -- correct: 10
 SELECT * ILIKE 'x' FROM items WHERE k = 1;
@@ -52,7 +52,7 @@ SELECT * ILIKE 'x' FROM items WHERE k = 1;
 -- case: wildcard_replace_unknown
 -- `* REPLACE` of a column that does not exist is ignored.
 -- Upstream: no report found
--- workaround: crates/sql/src/sql/syntax/wildcard.rs
+-- workaround: crates/sql-planner/src/sql/syntax/wildcard.rs
 -- actual: 1, 10
 -- correct: error:
 SELECT * REPLACE (0 AS missing) FROM items WHERE k = 1;
@@ -60,7 +60,7 @@ SELECT * REPLACE (0 AS missing) FROM items WHERE k = 1;
 -- case: except_all
 -- EXCEPT ALL and INTERSECT ALL do not count duplicates. Sheaf plans them itself.
 -- Upstream: apache/datafusion#12956, apache/datafusion#12955
--- workaround: crates/sql/src/relations/multiset.rs
+-- workaround: crates/sql-planner/src/relations/multiset.rs
 -- actual: no rows
 -- correct: 2
 SELECT k FROM events EXCEPT ALL SELECT k FROM items;
@@ -68,7 +68,7 @@ SELECT k FROM events EXCEPT ALL SELECT k FROM items;
 -- case: ignored_clause
 -- Clauses such as PREWHERE are parsed and then ignored. Sheaf rejects them.
 -- Upstream: no report found
--- workaround: crates/sql/src/sql/validation.rs
+-- workaround: crates/sql-planner/src/sql/validation.rs
 -- actual: 1; 2; 3
 -- correct: 1
 SELECT k FROM items PREWHERE k = 1;
@@ -76,7 +76,7 @@ SELECT k FROM items PREWHERE k = 1;
 -- case: non_null_boolean_test
 -- `IS TRUE` and similar tests are nullable in the physical plan only, which fails a schema check.
 -- Upstream: apache/datafusion#24096
--- workaround: crates/sql/src/session.rs
+-- workaround: crates/sql-planner/src/session.rs
 -- actual: error: Physical input schema should be the same
 -- correct: false
 SELECT bool_and(b) FROM (SELECT (nullif(k, 2) > 1) IS TRUE AS b, x FROM items ORDER BY x LIMIT 2);

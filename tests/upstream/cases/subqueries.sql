@@ -4,7 +4,7 @@
 -- case: scalar_subquery_with_several_rows
 -- A scalar subquery with several rows multiplies the outer rows when it becomes a join, as it does on Ballista.
 -- Upstream: apache/datafusion#16134
--- workaround: crates/sql/src/sql/rules/subqueries.rs
+-- workaround: crates/sql-planner/src/sql/rules/subqueries.rs
 -- set: datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery = false
 -- actual: 5; 6; 7
 -- correct: error:
@@ -13,7 +13,7 @@ SELECT (SELECT y FROM events) FROM items WHERE k = 1;
 -- case: empty_scalar_subquery
 -- An empty scalar subquery is taken to be non-null.
 -- Upstream: apache/datafusion#24513; fixed by apache/datafusion#24516
--- workaround: crates/sql/src/sql/rules/subqueries.rs
+-- workaround: crates/sql-planner/src/sql/rules/subqueries.rs
 -- set: datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery = false
 -- actual: NULL
 -- correct: 2
@@ -22,7 +22,7 @@ SELECT coalesce((SELECT 1 FROM events WHERE y > 9), 2);
 -- case: in_subquery_with_null
 -- IN gives false instead of null below OR, NOT or IS NULL.
 -- Upstream: apache/datafusion#21309; fixed by apache/datafusion#21585
--- workaround: crates/sql/src/sql/rules/subqueries.rs
+-- workaround: crates/sql-planner/src/sql/rules/subqueries.rs
 -- actual: no rows
 -- correct: 1; 3
 SELECT k FROM items WHERE (k IN (SELECT nullif(k, 3) FROM events)) IS NULL;
@@ -30,7 +30,7 @@ SELECT k FROM items WHERE (k IN (SELECT nullif(k, 3) FROM events)) IS NULL;
 -- case: in_subquery_in_select_list
 -- IN and EXISTS are not supported in a SELECT list.
 -- Upstream: apache/datafusion#23022; fixed by apache/datafusion#24972
--- workaround: crates/sql/src/sql/rules/subqueries.rs
+-- workaround: crates/sql-planner/src/sql/rules/subqueries.rs
 -- actual: error: Physical plan does not support logical expression InSubquery
 -- correct: false; true; true
 SELECT k IN (SELECT k FROM events) FROM items;
@@ -38,7 +38,7 @@ SELECT k IN (SELECT k FROM events) FROM items;
 -- case: count_bug_in_exists
 -- A correlated aggregate has no row for outer rows without a match (the "count bug").
 -- Upstream: apache/datafusion#24960
--- workaround: crates/sql/src/workarounds/correlated_aggregates.rs
+-- workaround: crates/sql-planner/src/workarounds/correlated_aggregates.rs
 -- actual: 2; 3
 -- correct: 1; 2; 3
 SELECT k FROM items WHERE EXISTS (SELECT count(*) FROM events WHERE events.k = items.k);
@@ -46,7 +46,7 @@ SELECT k FROM items WHERE EXISTS (SELECT count(*) FROM events WHERE events.k = i
 -- case: count_bug_in_lateral_having
 -- HAVING in a lateral aggregate does not remove the outer row.
 -- Upstream: apache/datafusion#21198
--- workaround: crates/sql/src/workarounds/correlated_aggregates.rs
+-- workaround: crates/sql-planner/src/workarounds/correlated_aggregates.rs
 -- actual: 1; 2; 3
 -- correct: 2
 SELECT k FROM items, LATERAL (SELECT count(*) AS n FROM events WHERE events.k = items.k HAVING count(*) > 1) AS z;
@@ -54,7 +54,7 @@ SELECT k FROM items, LATERAL (SELECT count(*) AS n FROM events WHERE events.k = 
 -- case: correlation_below_window
 -- A correlated predicate is moved above a window function.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- workaround: crates/sql-planner/src/workarounds/decorrelation.rs
 -- actual: 5, 1; 6, 2; 7, 3
 -- correct: 5, 1; 6, 2; 7, 1
 SELECT y, r FROM items, LATERAL (SELECT y, rank() OVER (ORDER BY y) AS r FROM events WHERE events.k = items.k) AS z;
@@ -62,7 +62,7 @@ SELECT y, r FROM items, LATERAL (SELECT y, rank() OVER (ORDER BY y) AS r FROM ev
 -- case: correlation_below_distinct
 -- A correlated predicate is moved above DISTINCT.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- workaround: crates/sql-planner/src/workarounds/decorrelation.rs
 -- actual: 2; 2; 3
 -- correct: 2; 3
 SELECT j FROM items, LATERAL (SELECT DISTINCT events.k AS j FROM events WHERE y > items.k) AS z WHERE x = 10;
@@ -70,7 +70,7 @@ SELECT j FROM items, LATERAL (SELECT DISTINCT events.k AS j FROM events WHERE y 
 -- case: correlation_below_outer_join
 -- A correlated predicate is moved above an outer join, where it removes the unmatched rows.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- workaround: crates/sql-planner/src/workarounds/decorrelation.rs
 -- actual: 20
 -- correct: 10; 20; 30
 SELECT x FROM items
@@ -79,7 +79,7 @@ WHERE EXISTS (SELECT 1 FROM parts LEFT JOIN (SELECT * FROM events WHERE events.k
 -- case: correlation_below_grouping_sets
 -- A correlated predicate is moved above grouping sets. Sheaf rejects the query.
 -- Upstream: apache/datafusion#25519
--- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- workaround: crates/sql-planner/src/workarounds/decorrelation.rs
 -- actual: 2; 3
 -- correct: 1; 2; 3
 SELECT k FROM items WHERE EXISTS (SELECT 1 FROM events WHERE events.k = items.k GROUP BY ROLLUP (y));
@@ -87,7 +87,7 @@ SELECT k FROM items WHERE EXISTS (SELECT 1 FROM events WHERE events.k = items.k 
 -- case: correlation_by_cast
 -- A subquery that is correlated by a cast is grouped by the uncast column, which multiplies outer rows.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- workaround: crates/sql-planner/src/workarounds/decorrelation.rs
 -- actual: 1; 1
 -- correct: 2
 SELECT (SELECT count(*) FROM (VALUES (1.1), (1.2)) AS t (v) WHERE CAST(v AS BIGINT) = k) FROM items WHERE k = 1;
@@ -95,7 +95,7 @@ SELECT (SELECT count(*) FROM (VALUES (1.1), (1.2)) AS t (v) WHERE CAST(v AS BIGI
 -- case: correlation_name_collision
 -- Decorrelation confuses columns that have the same name.
 -- Upstream: no report found
--- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- workaround: crates/sql-planner/src/workarounds/decorrelation.rs
 -- actual: error: which would be ambiguous
 -- correct: 20
 SELECT x FROM items WHERE x IN (SELECT y * 4 AS k FROM events WHERE events.k = items.k);

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_proto::v1;
-use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::Notify;
 use tonic::Status;
 

@@ -21,8 +21,8 @@ mod service;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use sheaf_cluster::id::StageId;
-use sheaf_runtime::connect::ClusterCredentials;
+use sheaf_cluster_runtime::connect::ClusterCredentials;
+use sheaf_cluster_scheduler::id::StageId;
 
 pub(crate) use self::held_partials::HeldPartials;
 pub(crate) use self::loop_outbox::LoopOutbox;

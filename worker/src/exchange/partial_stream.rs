@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use sheaf_cluster_runtime::connect::ClusterChannel;
 use sheaf_proto::v1::{self, peer_service_client::PeerServiceClient};
-use sheaf_runtime::connect::ClusterChannel;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};

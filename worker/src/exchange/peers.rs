@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use sheaf_cluster_runtime::connect::{ClusterChannel, ClusterCredentials, ClusterPeers};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, peer_service_client::PeerServiceClient};
-use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ClusterPeers};
 use tokio::sync::OnceCell;
 use tonic::{Code, Status};
 

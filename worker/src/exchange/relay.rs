@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
+use sheaf_cluster_runtime::broadcast::is_transient_key;
 use sheaf_proto::v1;
-use sheaf_runtime::broadcast::is_transient_key;
 use tokio::sync::OnceCell;
 use tonic::{Code, Status};
 use tracing::debug;

@@ -1,7 +1,7 @@
 //! Admission: the worker's side of joining a coordinator, which checks the coordinator's version and its leader term.
 
-use sheaf_runtime::compatibility::{BuildVersions, VersionMismatch, check_compatibility};
-use sheaf_runtime::leader::TERM_CONFIRMED_KEY;
+use sheaf_cluster_runtime::compatibility::{BuildVersions, VersionMismatch, check_compatibility};
+use sheaf_cluster_runtime::leader::TERM_CONFIRMED_KEY;
 use tonic::metadata::MetadataMap;
 
 /// Checks the versions that a coordinator reported in the metadata of its response to `JoinCluster`.

@@ -6,11 +6,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use sheaf_cluster_runtime::memory::MemoryBudget;
 use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::program::{ProgramSpec, run, sync_broadcast_variables};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_runtime::memory::MemoryBudget;
 
 use super::*;
 

@@ -15,13 +15,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::parallel::map_in_pool;
 use sheaf_learn_core::program::ErasedPartial;
 use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
 use sheaf_learn_core::shared_merger::SharedMerger;
 use sheaf_proto::v1::{BlockValue, FollowLoopResponse, LoopStatus, ShardRange, TimeUsed};
-use sheaf_runtime::memory::MemoryGrant;
 
 use super::{LoopError, Replica, StepLoop};
 use crate::compute_result::ComputeResult;

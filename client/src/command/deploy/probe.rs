@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use sheaf_cluster::usage::TRIAL_NAMESPACE;
+use sheaf_cluster_providers::{ClusterHome, ClusterProbe, GroupHealth, ProviderError};
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_runtime::connect::{ClusterCredentials, ConnectionTarget, connect};
+use sheaf_cluster_scheduler::usage::TRIAL_NAMESPACE;
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_proto::v1;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::member_service_client::MemberServiceClient;
-use sheaf_providers::{ClusterHome, ClusterProbe, GroupHealth, ProviderError};
-use sheaf_requests::job_request::JobRequest;
-use sheaf_runtime::connect::{ClusterCredentials, ConnectionTarget, connect};
 
 use crate::cli::JobFileArgs;
 use crate::command::job_outcome::job_error_from_proto;

@@ -5,11 +5,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use sheaf_cluster_providers::ManagedCluster;
+use sheaf_cluster_runtime::connect::FailoverOptions;
 use sheaf_coordinator::dead_jobs::end_jobs_of_cluster;
+use sheaf_data_storage::stores::is_remote;
 use sheaf_proto::v1;
-use sheaf_providers::ManagedCluster;
-use sheaf_runtime::connect::FailoverOptions;
-use sheaf_storage::stores::is_remote;
 use tokio::time::timeout;
 
 use crate::cli::{ConnectArgs, StoreArgs};

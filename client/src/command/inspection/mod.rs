@@ -10,16 +10,16 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sheaf_coordinator::catalog::{reads_catalog, resolve_inputs};
-use sheaf_dataflow::plan::column_case::respell_columns;
+use sheaf_data_features::plan::column_case::respell_columns;
+use sheaf_data_formats::database::scope::ExtractScope;
+use sheaf_data_storage::documents::{DocumentStore, join};
 use sheaf_errors::ExecutionError;
-use sheaf_formats::database::scope::ExtractScope;
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::ModelRegistry;
+use sheaf_model_score::sql_models::{open_model_source, pin_job_models};
 use sheaf_model_spec::user_code::UserCodeScope;
 use sheaf_proto::v1;
-use sheaf_registry::models::ModelRegistry;
-use sheaf_score::sql_models::{open_model_source, pin_job_models};
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::documents::{DocumentStore, join};
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_table_spec::{ColumnRoles, TableSpec};
 
 pub use self::process::run_task;

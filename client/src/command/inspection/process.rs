@@ -5,14 +5,14 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use sheaf_cluster_requests::inspection_task::InspectionProcessInput;
+use sheaf_cluster_runtime::metrics::current_resident_bytes;
 use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_model_registry::models::ModelRegistry;
+use sheaf_model_report::format;
+use sheaf_model_score::sql_models::pin_job_models;
 use sheaf_model_spec::user_code::UserCodeScope;
-use sheaf_python::PythonOptions;
-use sheaf_registry::models::ModelRegistry;
-use sheaf_report::format;
-use sheaf_requests::inspection_task::InspectionProcessInput;
-use sheaf_runtime::metrics::current_resident_bytes;
-use sheaf_score::sql_models::pin_job_models;
+use sheaf_python_host::PythonOptions;
 
 use super::wire;
 use crate::command::inspection_context::{InspectionContext, InspectionError};

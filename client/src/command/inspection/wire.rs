@@ -4,8 +4,8 @@
 //! the report has rows.
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataset::query::QueryRows;
-use sheaf_dataset::query::wire::{QueryResultDecoder, QueryResultEncoder};
+use sheaf_data_shards::query::QueryRows;
+use sheaf_data_shards::query::wire::{QueryResultDecoder, QueryResultEncoder};
 use sheaf_errors::ExecutionError;
 
 use super::InspectionRequest;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use sheaf_report::format;
+use sheaf_model_report::format;
 use walkdir::{DirEntry, WalkDir};
 
 /// Files, each with its name in a bundle.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_model_score::sql_models::open_model_source;
 use sheaf_model_spec::user_code::{UserCodeRunner, UserCodeScope};
-use sheaf_python::{PythonHost, PythonOptions};
-use sheaf_score::sql_models::open_model_source;
-use sheaf_sql::execution_context::ExecutionContext;
-use sheaf_storage::stores::StoreRegistry;
+use sheaf_python_host::{PythonHost, PythonOptions};
+use sheaf_sql_planner::execution_context::ExecutionContext;
 use tokio::runtime::Handle;
 
 use crate::command::setup::LOCAL_NAMESPACE;

@@ -10,8 +10,8 @@ use reqwest::header::RETRY_AFTER;
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use sheaf_errors::format_error_chain;
+use sheaf_model_report::format;
 use sheaf_numeric::canonical_json::hash_bytes;
-use sheaf_report::format;
 
 use crate::connect::env_var;
 use crate::render::escape::escape_value;

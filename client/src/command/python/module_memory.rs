@@ -1,14 +1,14 @@
 //! The memory that a worker needs for a job's PyTorch or Keras module, as `sheaf plan` shows it.
 
 use serde_json::json;
+use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::ExecutionError;
 use sheaf_learn::algorithms::user_module::read_definition;
 use sheaf_learn::networks::user_module::ModuleMemory;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_model_report::format;
 use sheaf_model_spec::user_code::ComputeDevice;
-use sheaf_report::format;
-use sheaf_storage::documents::DocumentStore;
 
 use super::host::{LocalPython, create_scope};
 use super::snapshot::pin_job;

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use serde_json::Value;
+use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::{ExitReason, JobError};
-use sheaf_job::features::pretrained::{HUB_FILES, inspect_model};
-use sheaf_job::python::{PinnedModel, PretrainedSource, PythonPins};
-use sheaf_job::{FeatureStep, Job};
+use sheaf_job_spec::features::pretrained::{HUB_FILES, inspect_model};
+use sheaf_job_spec::python::{PinnedModel, PretrainedSource, PythonPins};
+use sheaf_job_spec::{FeatureStep, Job};
 use sheaf_model_spec::user_code::FileBundle;
-use sheaf_storage::documents::DocumentStore;
 
 use super::files::{self, NamedFiles};
 use super::hub::HubName;
@@ -96,7 +96,7 @@ impl CodeSnapshot {
 
     fn add_bundle(&mut self, files: &[(String, PathBuf)], max_bytes: u64) -> Result<FileBundle, String> {
         files::check_size(files, max_bytes)?;
-        let (bundle, documents) = sheaf_python::bundle::pack(files).map_err(|error| error.to_string())?;
+        let (bundle, documents) = sheaf_python_host::bundle::pack(files).map_err(|error| error.to_string())?;
         self.documents.extend(documents);
         Ok(bundle)
     }

@@ -4,8 +4,8 @@
 //! enforces its own permissions, so for its jobs the flag only confirms that imported code is meant to run.
 
 use sheaf_coordinator::validate::baseline::qualified_reference;
-use sheaf_job::Job;
-use sheaf_registry::models::ModelRecord;
+use sheaf_job_spec::Job;
+use sheaf_model_registry::models::ModelRecord;
 
 use crate::cli::PythonArgs;
 use crate::command::remote::RemoteCluster;

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::path::Path;
 
 use parquet::file::metadata::ParquetMetaDataReader;
+use sheaf_cluster_requests::job_request::{JobRequest, PredictRequest};
+use sheaf_cluster_requests::transfer::check_relative_path;
+use sheaf_data_output::{MARKER, OutputMarker, OutputTarget, StagedFile, staged_name};
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExitReason, record_format};
-use sheaf_output::{MARKER, OutputMarker, OutputTarget, StagedFile, staged_name};
 use sheaf_proto::v1;
-use sheaf_requests::job_request::{JobRequest, PredictRequest};
-use sheaf_requests::transfer::check_relative_path;
-use sheaf_storage::stores::StoreRegistry;
 use sheaf_table_spec::WriteMode;
 
 use super::{RemoteCluster, copy_pieces, parse_response};
@@ -100,7 +100,7 @@ impl RemoteCluster {
         self.copy_download(id, MARKER, &mut marker).await?;
         record_format::check_version("the commit marker of the predictions", &marker)?;
         let marker: OutputMarker = parse_response(marker)?;
-        sheaf_storage::durable::create_directories(staging).map_err(|e| failed(&e))?;
+        sheaf_data_storage::durable::create_directories(staging).map_err(|e| failed(&e))?;
         let (phase, mut staged) = (progress.phase("download", Some(marker.rows), "rows"), Vec::new());
         for name in marker.files {
             check_relative_path(&name)?;

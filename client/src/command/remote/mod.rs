@@ -8,13 +8,13 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_cluster_requests::transfer::TRANSFER_PIECE_BYTES;
+use sheaf_cluster_runtime::connect::ClusterChannel;
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_proto::v1::data_service_client::DataServiceClient;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
-use sheaf_requests::job_request::JobRequest;
-use sheaf_requests::transfer::TRANSFER_PIECE_BYTES;
-use sheaf_runtime::connect::ClusterChannel;
 
 pub use self::upload::{UploadSources, exists_locally};
 use super::print_warning;

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use serde_json::json;
+use sheaf_cluster_requests::transfer::check_upload_size;
+use sheaf_cluster_runtime::connect::ClusterChannel;
+use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::ExitReason;
+use sheaf_model_registry::models::{AliasChangeReason, ModelRecord};
+use sheaf_model_registry::observation::MonitoringObservation;
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_proto::v1::model_service_client::ModelServiceClient;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
-use sheaf_registry::models::{AliasChangeReason, ModelRecord};
-use sheaf_registry::observation::MonitoringObservation;
-use sheaf_requests::transfer::check_upload_size;
-use sheaf_runtime::connect::ClusterChannel;
-use sheaf_storage::documents::DocumentStore;
 use tonic::Code;
 
 use super::{RemoteCluster, copy_pieces, parse_response, split_into_pieces};

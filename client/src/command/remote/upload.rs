@@ -6,12 +6,12 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use sheaf_job::Job;
+use sheaf_cluster_requests::transfer::{LocalTable, TableUpload};
+use sheaf_data_storage::documents::join;
+use sheaf_data_storage::stores::{StoreOptions, is_remote};
+use sheaf_job_spec::Job;
+use sheaf_model_report::format;
 use sheaf_proto::v1;
-use sheaf_report::format;
-use sheaf_requests::transfer::{LocalTable, TableUpload};
-use sheaf_storage::documents::join;
-use sheaf_storage::stores::{StoreOptions, is_remote};
 use sheaf_table_spec::TableSpec;
 use tonic::Code;
 

@@ -1,9 +1,9 @@
 //! The program's services to the web UI: HTML reports, and an embedded cluster for queries.
 
 use futures::FutureExt as _;
-use sheaf_report::html::render_report;
-use sheaf_runtime::connect::ClusterChannel;
-use sheaf_ui::{ApiError, HostRequest, UiServer};
+use sheaf_cluster_runtime::connect::ClusterChannel;
+use sheaf_cluster_ui::{ApiError, HostRequest, UiServer};
+use sheaf_model_report::html::render_report;
 
 use crate::command::models::render_card;
 use crate::command::remote::RemoteCluster;

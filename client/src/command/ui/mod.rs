@@ -4,10 +4,10 @@ mod host;
 
 use std::net::SocketAddr;
 
+use sheaf_cluster_runtime::auth::PeerRole;
+use sheaf_cluster_runtime::connect::ClusterCredentials;
+use sheaf_cluster_ui::{UiEndpoint, UiServer, UiSource};
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_runtime::auth::PeerRole;
-use sheaf_runtime::connect::ClusterCredentials;
-use sheaf_ui::{UiEndpoint, UiServer, UiSource};
 
 pub use self::host::UiHost;
 use super::aliases::current_user;

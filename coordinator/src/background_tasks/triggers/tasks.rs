@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use sheaf_alerts::alert::WebhookAlert;
+use sheaf_cluster_requests::trigger::{FiringState, TriggerCondition};
+use sheaf_data_storage::timestamp::{format_rfc3339, now_ns};
 use sheaf_errors::{DiagnosticCode, ExecutionError};
-use sheaf_requests::trigger::{FiringState, TriggerCondition};
-use sheaf_storage::timestamp::{format_rfc3339, now_ns};
+use sheaf_model_alerts::alert::WebhookAlert;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 use tracing::warn;

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use sheaf_dataflow::training_profile::seen_rows::{self, OverlapReview, RowOverlap};
-use sheaf_dataset::plan::DatasetPlan;
+use sheaf_data_features::training_profile::seen_rows::{self, OverlapReview, RowOverlap};
+use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
-use sheaf_job::Job;
+use sheaf_job_spec::Job;
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_registry::models::ModelId;
-use sheaf_statistics::moments::MomentsOutput;
-use sheaf_statistics::row_sketch::RowSketch;
+use sheaf_learn_statistics::moments::MomentsOutput;
+use sheaf_learn_statistics::row_sketch::RowSketch;
+use sheaf_model_registry::models::ModelId;
 
 use crate::driver::profile::load_training_rows;
 use crate::driver::stage_runner::StageRunner;

@@ -2,8 +2,8 @@
 //!
 //! The best of many trials on few held-out rows is often only the luckiest, so it must win by more than the noise.
 
-use sheaf_dataflow::encoding::AuxiliaryColumn;
-use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_data_features::encoding::AuxiliaryColumn;
+use sheaf_data_features::pipeline::FeaturePipeline;
 use sheaf_errors::ExecutionError;
 use sheaf_learn::decision::with_calibration_and_threshold;
 use sheaf_learn::metrics::intervals::mean_and_std_dev;
@@ -11,9 +11,9 @@ use sheaf_learn::metrics::model_assessment::AssessmentResult;
 use sheaf_learn::model::Model;
 use sheaf_learn::search::SearchCandidate;
 use sheaf_learn_core::shard::DataSplit;
+use sheaf_model_registry::job_result::{TrialState, TuningSummary};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_registry::job_result::{TrialState, TuningSummary};
 
 use super::TuningOutcome;
 use super::batches::TrialContext;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
-use sheaf_job::{Job, TuneSpec};
+use sheaf_job_spec::{Job, TuneSpec};
 use sheaf_learn::search::{HyperparameterSearch, SearchTrial};
-use sheaf_registry::job_result::{TrialResult, TrialState, TuningSummary};
+use sheaf_model_registry::job_result::{TrialResult, TrialState, TuningSummary};
 
 use super::TuningOutcome;
 use super::batches::TrialOutcome;

@@ -11,15 +11,15 @@ mod saved_values;
 pub mod stacking;
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::target::TargetSpec;
+use sheaf_data_features::target::TargetSpec;
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::ExecutionError;
-use sheaf_job::{FOLDS, Job, TuneSpec};
+use sheaf_job_spec::{FOLDS, Job, TuneSpec};
 use sheaf_learn::search::{HyperparameterSearch, SearchCandidate, SearchConfig};
 use sheaf_learn_core::shard::DataSplit;
+use sheaf_model_registry::job_result::TuningSummary;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_registry::job_result::TuningSummary;
-use sheaf_storage::json_store::JsonStore;
 
 use self::batches::{TrialContext, TrialRunner};
 use self::leaderboard::Leaderboard;

@@ -6,11 +6,11 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sheaf_data_storage::checksum::{seal, unseal};
+use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_numeric::version::NUMERIC_VERSION;
-use sheaf_storage::checksum::{seal, unseal};
-use sheaf_storage::error::DataError;
-use sheaf_storage::json_store::JsonStore;
 use tracing::warn;
 
 /// The values that one search has saved.
@@ -90,7 +90,7 @@ fn file_name(name: &str, generation: u32) -> String {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+    use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
 
     use super::*;
 

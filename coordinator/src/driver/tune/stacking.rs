@@ -3,14 +3,14 @@
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_data_features::pipeline::FeaturePipeline;
 use sheaf_errors::ExecutionError;
 use sheaf_learn::model::Model;
 use sheaf_learn::model::ensemble::{EnsembleMember, EnsembleModel};
 use sheaf_learn::search::SearchCandidate;
 use sheaf_learn::stacking::{self, ResidualProducts, StackingSpec};
+use sheaf_model_registry::job_result::{EnsembleResult, EnsembleWeight, TrialState};
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_registry::job_result::{EnsembleResult, EnsembleWeight, TrialState};
 
 use super::TuningOutcome;
 use super::batches::TrialContext;

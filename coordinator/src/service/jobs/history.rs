@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::StreamExt as _;
-use sheaf_cluster::id::JobId;
-use sheaf_cluster::replicated_state::{JobRecord, MAX_ENDED_JOBS};
+use sheaf_cluster_scheduler::id::JobId;
+use sheaf_cluster_scheduler::replicated_state::{JobRecord, MAX_ENDED_JOBS};
+use sheaf_model_registry::job_history::{JobLabels, JobOverview, JobPage, JobSearch, JobSortKey};
 use sheaf_proto::v1;
-use sheaf_registry::job_history::{JobLabels, JobOverview, JobPage, JobSearch, JobSortKey};
 use tonic::{Request, Response, Status};
 
 use super::lookup;

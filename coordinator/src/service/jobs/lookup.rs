@@ -4,8 +4,8 @@
 
 use std::cmp::Reverse;
 
-use sheaf_cluster::id::{JobId, Millis};
-use sheaf_cluster::replicated_state::JobRecord;
+use sheaf_cluster_scheduler::id::{JobId, Millis};
+use sheaf_cluster_scheduler::replicated_state::JobRecord;
 use sheaf_proto::v1;
 use tonic::Status;
 

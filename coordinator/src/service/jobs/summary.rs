@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use sheaf_cluster::id::{JobId, Millis};
-use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState};
+use sheaf_cluster_scheduler::id::{JobId, Millis};
+use sheaf_cluster_scheduler::replicated_state::{JobOutcome, JobRecord, JobState};
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1;
 use tonic::Status;
@@ -125,7 +125,7 @@ impl JobSummarizer {
 
 /// Returns the phases in order. A phase that was running when the job ended gets the job's end time.
 fn summarize_phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
-    let summary = |phase: &sheaf_cluster::replicated_state::PhaseRecord| {
+    let summary = |phase: &sheaf_cluster_scheduler::replicated_state::PhaseRecord| {
         let end_time = phase.finished.as_ref().map(|f| f.finished_at).or(record.ended);
         let (started_ms, ended_ms) = (phase.entered.0, end_time.map_or(0, |at| at.0));
         v1::PhaseSummary { phase: phase.name.clone(), started_ms, ended_ms }

@@ -3,7 +3,7 @@
 //! The event loop holds the timings of running and recently ended jobs.
 
 use serde_json::json;
-use sheaf_cluster::id::JobId;
+use sheaf_cluster_scheduler::id::JobId;
 use sheaf_proto::v1;
 use tokio::sync::oneshot;
 use tonic::Status;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::id::{JobId, Millis};
-use sheaf_cluster::usage::WorkerUsage;
+use sheaf_cluster_scheduler::id::{JobId, Millis};
+use sheaf_cluster_scheduler::usage::WorkerUsage;
 use sheaf_proto::v1;
 use tonic::{Request, Response, Status};
 

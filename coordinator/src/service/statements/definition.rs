@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use sheaf_dataset::query::JOB_PATH;
+use sheaf_data_formats::delta::local_times;
+use sheaf_data_formats::delta::maintenance::read_properties;
+use sheaf_data_formats::delta::properties::normalize;
+use sheaf_data_formats::delta::write::is_table;
+use sheaf_data_formats::types::{self, ColumnSpec};
+use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
-use sheaf_formats::delta::local_times;
-use sheaf_formats::delta::maintenance::read_properties;
-use sheaf_formats::delta::properties::normalize;
-use sheaf_formats::delta::write::is_table;
-use sheaf_formats::types::{self, ColumnSpec};
-use sheaf_job::Job;
-use sheaf_job::sql_script::statements::{CreateTarget, DropStatement, ExistingObjectRule, ObjectKind, TableDeclaration};
-use sheaf_sql::number_literals::{check_literals, with_exact_decimals};
+use sheaf_job_spec::Job;
+use sheaf_job_spec::sql_script::statements::{CreateTarget, DropStatement, ExistingObjectRule, ObjectKind, TableDeclaration};
+use sheaf_sql_planner::number_literals::{check_literals, with_exact_decimals};
 use sheaf_table_spec::{SchemaMode, SqlDialect, SqlQuery, TableFormat, TableSpec, WriteMode};
 
 use super::runner::{StatementOutcome, StatementRunner};

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use arrow_schema::DataType;
-use sheaf_sql::number_literals::{split_values, type_literal};
-use sheaf_sql::store_assignment::{assign_sql, cast_sql};
+use sheaf_sql_planner::number_literals::{split_values, type_literal};
+use sheaf_sql_planner::store_assignment::{assign_sql, cast_sql};
 use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
 use sheaf_table_spec::{SqlDialect, SqlQuery};
 

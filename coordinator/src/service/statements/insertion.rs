@@ -1,15 +1,15 @@
 //! `INSERT` and `TRUNCATE`: matches the columns of the rows with those of the table, and builds the job that writes them.
 
 use arrow_schema::{DataType, Schema};
-use sheaf_dataset::query::JOB_PATH;
+use sheaf_data_formats::types::{ColumnSpec, prepared_type};
+use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_formats::types::{ColumnSpec, prepared_type};
-use sheaf_job::catalog::TABLE_SCHEME;
-use sheaf_job::sql_script::references::is_same_name;
-use sheaf_job::sql_script::statements::InsertStatement;
-use sheaf_sql::number_literals::{check_literals, has_decimal, with_exact_decimals};
-use sheaf_sql::sql::spark::describe_type;
-use sheaf_sql::store_assignment::{assign_sql, assignment_hint, can_assign, cast_sql};
+use sheaf_job_spec::catalog::TABLE_SCHEME;
+use sheaf_job_spec::sql_script::references::is_same_name;
+use sheaf_job_spec::sql_script::statements::InsertStatement;
+use sheaf_sql_planner::number_literals::{check_literals, has_decimal, with_exact_decimals};
+use sheaf_sql_planner::sql::spark::describe_type;
+use sheaf_sql_planner::store_assignment::{assign_sql, assignment_hint, can_assign, cast_sql};
 use sheaf_table_spec::{SchemaMode, SqlDialect, SqlQuery, TableSpec, WriteMode};
 
 use super::inserted_rows::{convert_values, name_repeated_items};

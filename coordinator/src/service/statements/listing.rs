@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
+use sheaf_data_formats::delta::history::read_detail;
+use sheaf_data_formats::delta::maintenance::read_properties;
+use sheaf_data_formats::iceberg::list_catalog_tables;
 use sheaf_errors::ExecutionError;
-use sheaf_formats::delta::history::read_detail;
-use sheaf_formats::delta::maintenance::read_properties;
-use sheaf_formats::iceberg::list_catalog_tables;
-use sheaf_job::sql_script::statements::{ObjectKind, ShowStatement};
-use sheaf_sql::sql::spark::describe_type;
+use sheaf_job_spec::sql_script::statements::{ObjectKind, ShowStatement};
+use sheaf_sql_planner::sql::spark::describe_type;
 use sheaf_table_spec::{SqlQuery, quote_identifier, quote_literal};
 
 use super::maintenance::{list_expired_files, locate_table};

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use sheaf_dataset::query::JOB_PATH;
+use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_data_formats::delta::commit::DeltaWriteOptions;
+use sheaf_data_formats::delta::maintenance::{change_properties, restore, vacuum_table};
+use sheaf_data_formats::delta::vacuum;
+use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::ExecutionError;
-use sheaf_formats::delta::commit::DeltaWriteOptions;
-use sheaf_formats::delta::maintenance::{change_properties, restore, vacuum_table};
-use sheaf_formats::delta::vacuum;
-use sheaf_job::Job;
-use sheaf_job::sql_script::statements::TableMaintenance;
-use sheaf_requests::job_request::JobRequest;
+use sheaf_job_spec::Job;
+use sheaf_job_spec::sql_script::statements::TableMaintenance;
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::table_change::not_delta_error;
 use sheaf_table_spec::table_version::{VersionSelector, parse_as_of};

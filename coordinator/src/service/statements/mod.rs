@@ -11,9 +11,9 @@ mod maintenance;
 mod runner;
 
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_job::Job;
-use sheaf_job::sql_script::statements::{CatalogStatement, ObjectKind};
-use sheaf_job::sql_script::{ScriptStatement, parse_script};
+use sheaf_job_spec::Job;
+use sheaf_job_spec::sql_script::statements::{CatalogStatement, ObjectKind};
+use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
 use sheaf_table_spec::SqlQuery;
 use sheaf_table_spec::table_change::changed_table;
 

@@ -8,11 +8,11 @@ use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::block_shuffle::BlockShuffle;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::{NON_NEGATIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask::{Recommendation, Regression};
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::params::seed;
 
 use crate::recommender::als::{AlternatingLeastSquares, MAX_BLOCKS};
 use crate::recommender::model::{FactorModel, MAX_RANK};

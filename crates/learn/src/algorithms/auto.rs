@@ -1,5 +1,5 @@
 //! The registry entry of automatic machine learning (AutoML). It trains nothing itself: once the columns are profiled, the
-//! job is expanded into a search over other learners (`sheaf_job::automl`).
+//! job is expanded into a search over other learners (`sheaf_job_spec::automl`).
 
 use sheaf_model_spec::parameter::ParameterDefault::{Depends, Fixed};
 use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};

@@ -14,14 +14,14 @@ use sheaf_learn_core::kernels::feature_rows::FeatureTransform;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::{feature_shifts_and_scales, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_statistics::value_grid::ValueGrid;
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::ParameterDefault::{Fixed, Required};
 use sheaf_model_spec::parameter::{COUNT, NON_NEGATIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::value_grid::ValueGrid;
-use sheaf_trees::params::seed;
 
 use crate::clusters::cluster_rows::{ClusterRows, ShardFeatures};
 use crate::model::hierarchy::{ClusterNode, ClusterSplit, HierarchyModel};

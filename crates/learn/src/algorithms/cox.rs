@@ -14,6 +14,8 @@ use sheaf_learn_core::kernels::{AffineTransform, DesignStatistics};
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_statistics::SinglePassAlgorithm;
+use sheaf_learn_statistics::value_grid::{GridPass, GridSource, ValueGrid};
 use sheaf_model_spec::parameter::ParameterDefault::Fixed;
 use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
@@ -21,8 +23,6 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::linalg::SymmetricMatrix;
 use sheaf_numeric::math::ln;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::SinglePassAlgorithm;
-use sheaf_statistics::value_grid::{GridPass, GridSource, ValueGrid};
 
 use super::linear_messages::LinearFunction;
 use super::linear_objective::standardize_gradient;

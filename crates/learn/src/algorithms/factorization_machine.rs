@@ -13,6 +13,8 @@ use sheaf_learn_core::kernels::feature_rows::add_scaled;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::numeric_feature_mask;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_statistics::value_grid::ValueGrid;
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::ParameterDefault::{Depends, Fixed, Required};
 use sheaf_model_spec::parameter::{COUNT, NON_NEGATIVE, POSITIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
@@ -20,8 +22,6 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::math::{log1pexp, sigmoid};
 use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::value_grid::ValueGrid;
-use sheaf_trees::params::seed;
 
 use super::binary_reduction::train_one_vs_rest;
 use crate::model::factorization::{FactorizationModel, score_interactions};

@@ -14,17 +14,17 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::ClassWeight;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_trees::boosting::TreeBoosting;
+use sheaf_learn_trees::gini_split::MAX_CLASS_COLUMNS;
+use sheaf_learn_trees::objective::{MulticlassBrierObjective, SquaredError, TreeObjective};
+use sheaf_learn_trees::params::{GrowthPolicy, MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
+use sheaf_learn_trees::sparse::algorithm::create_program;
 use sheaf_model_spec::parameter::{
     COUNT, NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
 };
 use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::boosting::TreeBoosting;
-use sheaf_trees::gini_split::MAX_CLASS_COLUMNS;
-use sheaf_trees::objective::{MulticlassBrierObjective, SquaredError, TreeObjective};
-use sheaf_trees::params::{GrowthPolicy, MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
-use sheaf_trees::sparse::algorithm::create_program;
 
 use super::gradient_boosting::{
     self, MAX_LEAVES_ALIASES, MIN_SAMPLES_LEAF_ALIASES, MIN_SPLIT_GAIN_ALIASES, MONOTONE, SEED, TASKS, TREES_ALIASES,

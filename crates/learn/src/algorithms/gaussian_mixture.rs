@@ -9,12 +9,12 @@ use sheaf_learn_core::kernels::{AffineTransform, DesignMatrix, DesignStatistics}
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::feature_shifts_and_scales;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::ParameterDefault::{Fixed, Required};
 use sheaf_model_spec::parameter::{COUNT, NON_NEGATIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::params::seed;
 
 use crate::clusters::kmeans::KMeans;
 use crate::model::mixture::{BLOCK_ROWS, MixtureComponent, MixtureModel, PosteriorKernel, WhitenedComponent, fill_block};

@@ -9,21 +9,21 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::ClassWeight;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_trees::boosting::TreeBoosting;
+pub use sheaf_learn_trees::category_folds::FOLDS as CATEGORY_FOLDS;
+use sheaf_learn_trees::objective::{
+    AbsoluteObjective, BinaryObjective, GammaObjective, HuberObjective, LambdarankObjective, MapObjective, PairwiseParams,
+    PoissonObjective, QuantileObjective, SoftmaxObjective, SquaredError, TreeObjective, TweedieObjective,
+};
+use sheaf_learn_trees::params::{MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
+use sheaf_learn_trees::sparse::algorithm::create_program;
+use sheaf_learn_trees::trial_pruning;
 use sheaf_model_spec::parameter::{
     COUNT, FRACTION, NON_NEGATIVE, POSITIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
 };
 use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::boosting::TreeBoosting;
-pub use sheaf_trees::category_folds::FOLDS as CATEGORY_FOLDS;
-use sheaf_trees::objective::{
-    AbsoluteObjective, BinaryObjective, GammaObjective, HuberObjective, LambdarankObjective, MapObjective, PairwiseParams,
-    PoissonObjective, QuantileObjective, SoftmaxObjective, SquaredError, TreeObjective, TweedieObjective,
-};
-use sheaf_trees::params::{MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
-use sheaf_trees::sparse::algorithm::create_program;
-use sheaf_trees::trial_pruning;
 
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
 use super::warm_start::{self, warm_start_error};

@@ -6,12 +6,12 @@ use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_trees::isolation::forest::IsolationForest;
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::isolation::forest::IsolationForest;
-use sheaf_trees::params::seed;
 
 use crate::registry_entry::RegistryEntry;
 

@@ -7,13 +7,13 @@ use sheaf_learn_core::kernels::DesignStatistics;
 use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
+use sheaf_learn_statistics::SinglePassAlgorithm;
+use sheaf_learn_statistics::value_grid::{GridPass, GridSource, ValueGrid};
 use sheaf_model_spec::parameter::ParameterDefault::Fixed;
 use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::SinglePassAlgorithm;
-use sheaf_statistics::value_grid::{GridPass, GridSource, ValueGrid};
 
 use crate::model::isotonic::IsotonicModel;
 use crate::model::{FitResult, Model};

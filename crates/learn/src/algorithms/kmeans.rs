@@ -6,11 +6,11 @@ use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::{COUNT, NON_NEGATIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::params::seed;
 
 use crate::clusters::kmeans::KMeans;
 use crate::registry_entry::RegistryEntry;

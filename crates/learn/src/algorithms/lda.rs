@@ -8,14 +8,14 @@ use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::feature_shifts_and_scales;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_statistics::value_grid::ValueGrid;
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::ParameterDefault::{Depends, Fixed};
 use sheaf_model_spec::parameter::{COUNT, POSITIVE, ParameterRange, ParameterSpec, SEED, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::value_grid::ValueGrid;
-use sheaf_trees::params::seed;
 
 use crate::model::topics::{DocumentPosterior, TopicModel};
 use crate::model::{FitResult, Model};

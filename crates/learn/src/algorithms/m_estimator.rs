@@ -16,6 +16,8 @@ use sheaf_learn_core::kernels::weighted_gram::weighted_gram;
 use sheaf_learn_core::kernels::{AffineTransform, DesignMatrix, DesignStatistics, LinearPredictor};
 use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_statistics::value_grid::ValueGrid;
+use sheaf_learn_trees::objective::LinkFunction;
 use sheaf_model_spec::parameter::ParameterDefault::Fixed;
 use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::ParameterReader;
@@ -23,8 +25,6 @@ use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::linalg::{CholeskyFactorization, SymmetricMatrix};
 use sheaf_numeric::math::{exp, ln, logistic};
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
-use sheaf_statistics::value_grid::ValueGrid;
-use sheaf_trees::objective::LinkFunction;
 
 use super::glm::family::sum_pairwise;
 use super::glm::family_learner::sum_products;

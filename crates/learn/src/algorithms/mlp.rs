@@ -10,13 +10,13 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::scaling::ClassWeight;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_trees::params::{early_stopping, seed};
 use sheaf_model_spec::parameter::{
     COUNT, NON_NEGATIVE, POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
 };
 use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::params::{early_stopping, seed};
 
 use super::gradient_boosting::{CLASSIFIER_HINT, EARLY_STOPPING_RANGE, REGRESSOR_HINT, SEED};
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};

@@ -9,13 +9,13 @@ use sheaf_learn_core::kernels::feature_rows::{FeatureTransform, add_scaled};
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::{ClassWeight, class_index, class_weight_factors, feature_shifts_and_scales};
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_statistics::value_grid::ValueGrid;
 use sheaf_model_spec::parameter::ParameterDefault::Fixed;
 use sheaf_model_spec::parameter::{NON_NEGATIVE, POSITIVE, ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::math::ln;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::value_grid::ValueGrid;
 
 use crate::model::bayes::{BayesLikelihood, BayesModel};
 use crate::model::{FitResult, Model};

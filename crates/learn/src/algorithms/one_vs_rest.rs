@@ -3,12 +3,12 @@
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::ParameterDefault::Depends;
 use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, SEED, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::params::seed;
 
 use super::binary_reduction::train_one_vs_rest;
 use super::{factorization_machine, linear_svm, logistic_regression};

@@ -10,8 +10,8 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, MergeStrategy};
 use sheaf_learn_core::fit_result::{FitResult, TaggedModel};
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_statistics::{SortedRuns, merge_runs};
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::{SortedRuns, merge_runs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::patterns::model::PatternModel;

@@ -69,7 +69,7 @@ struct PathParams {
 /// # Errors
 /// Returns an error if the parameters are invalid or differ in more than the penalties.
 pub fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let PathParams { algorithm, each: model_params } = sheaf_statistics::parse_params(spec)?;
+    let PathParams { algorithm, each: model_params } = sheaf_learn_statistics::parse_params(spec)?;
     let common_params = model_params.first().and_then(|params| shared_parameters(&algorithm, params));
     let differ_only_in_penalties =
         common_params.is_some() && model_params.iter().all(|params| shared_parameters(&algorithm, params) == common_params);

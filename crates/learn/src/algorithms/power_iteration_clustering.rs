@@ -10,6 +10,8 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_statistics::{SortedRuns, merge_runs, runs_from_sorted};
+use sheaf_learn_trees::params::seed;
 use sheaf_model_spec::parameter::ParameterDefault::{Fixed, Required};
 use sheaf_model_spec::parameter::{COUNT, ParameterRange, ParameterSpec, SEED, define_parameter};
 use sheaf_model_spec::parameter_reader::{ParameterReader, to_parameter_map};
@@ -18,8 +20,6 @@ use sheaf_numeric::distributions::normal_quantile;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::{SortedRuns, merge_runs, runs_from_sorted};
-use sheaf_trees::params::seed;
 
 use crate::clusters::initialization::choose_initial_centers;
 use crate::model::vertices::VertexModel;

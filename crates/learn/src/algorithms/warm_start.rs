@@ -7,9 +7,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_trees::model::TreeModel;
+use sheaf_learn_trees::objective::TreeObjective;
 use sheaf_model_spec::parameter_reader::ParameterReader;
-use sheaf_trees::model::TreeModel;
-use sheaf_trees::objective::TreeObjective;
 
 use crate::model::Model;
 

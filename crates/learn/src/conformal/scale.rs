@@ -10,15 +10,15 @@ use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm, Merge
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard, FeatureKind};
+use sheaf_learn_statistics::parse_params;
+use sheaf_learn_trees::boosting::{BoostingState, TreeBoosting};
+use sheaf_learn_trees::model::TreeModel;
+use sheaf_learn_trees::partial::TreePartial;
+use sheaf_learn_trees::shard_state::TreeShardState;
+use sheaf_learn_trees::step_input::{BoostingBroadcast, BoostingStepInput};
 use sheaf_model_spec::parameter_reader::to_parameter_map;
 use sheaf_numeric::math;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::parse_params;
-use sheaf_trees::boosting::{BoostingState, TreeBoosting};
-use sheaf_trees::model::TreeModel;
-use sheaf_trees::partial::TreePartial;
-use sheaf_trees::shard_state::TreeShardState;
-use sheaf_trees::step_input::{BoostingBroadcast, BoostingStepInput};
 
 use super::residuals::{ResidualReader, ResidualRows, ResidualSpec};
 use crate::algorithms::gradient_boosting;

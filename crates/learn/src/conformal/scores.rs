@@ -8,10 +8,10 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_statistics::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
+use sheaf_learn_trees::model::TreeModel;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
-use sheaf_trees::model::TreeModel;
 
 use super::residuals::{ResidualReader, ResidualRows, ResidualSpec};
 

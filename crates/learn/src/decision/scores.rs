@@ -13,10 +13,10 @@ use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_learn_statistics::sort_key::to_sort_key;
+use sheaf_learn_statistics::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::sort_key::to_sort_key;
-use sheaf_statistics::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
 
 use crate::metrics::formula::TermTotal;
 use crate::model::Model;

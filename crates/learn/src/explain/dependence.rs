@@ -9,9 +9,9 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_statistics::compensated::CompensatedSum;
+use sheaf_learn_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::compensated::CompensatedSum;
-use sheaf_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
 use super::feature_group::FeatureGroup;
 use super::sample::RowSample;

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::RandomStream;
-use sheaf_statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
 /// The name of this pass in the program registry.
 pub const NAME: &str = "sample";

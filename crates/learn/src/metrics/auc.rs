@@ -7,10 +7,10 @@
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_statistics::compensated::CompensatedSum;
+use sheaf_learn_statistics::sort_key::to_sort_key;
+use sheaf_learn_statistics::{SortedRuns, merge_runs, runs_from_sorted};
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::compensated::CompensatedSum;
-use sheaf_statistics::sort_key::to_sort_key;
-use sheaf_statistics::{SortedRuns, merge_runs, runs_from_sorted};
 
 use super::class_counts::ClassCountsByKey;
 use super::lift::GainsScan;

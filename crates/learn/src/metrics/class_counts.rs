@@ -142,7 +142,7 @@ fn read_words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D:
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use sheaf_learn_core::program::{decode, encode};
-    use sheaf_statistics::sort_key::to_sort_key;
+    use sheaf_learn_statistics::sort_key::to_sort_key;
 
     use super::*;
 

@@ -13,9 +13,9 @@ use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
 use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_learn_statistics::BySplit;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::{LANES, SimdLevel};
-use sheaf_statistics::BySplit;
 
 use super::MetricsOutput;
 use super::perplexity::LikelihoodSums;

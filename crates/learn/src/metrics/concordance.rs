@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_statistics::BySplit;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::RandomStream;
-use sheaf_statistics::BySplit;
 
 use super::MetricsOutput;
 use super::scoring::EvaluationScorer;

@@ -6,9 +6,9 @@
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_statistics::{SortedRuns, merge_runs};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::scored_rows::ScoredRows;
 

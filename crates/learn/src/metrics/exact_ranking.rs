@@ -11,9 +11,9 @@ use std::ops::AddAssign;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::reduce_scatter::ShuffleCapacity;
+use sheaf_learn_statistics::compensated::CompensatedSum;
+use sheaf_learn_statistics::{SortedRuns, merge_runs};
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::compensated::CompensatedSum;
-use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::auc::{KeyRange, SpanEntries, ThresholdScan};
 use super::score_histogram::{ScoreBucket, count_buckets};

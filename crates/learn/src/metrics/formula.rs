@@ -4,9 +4,9 @@
 //! aggregates ignore nulls. Row weights are not applied.
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_statistics::compensated::CompensatedSum;
 use sheaf_numeric::math;
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::compensated::CompensatedSum;
 
 use super::outcome::MetricOutcome;
 

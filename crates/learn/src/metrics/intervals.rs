@@ -1,8 +1,8 @@
 //! Confidence intervals for metrics, and paired significance tests between two models (bootstrap and DeLong).
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_statistics::compensated::CompensatedSum;
 use sheaf_numeric::distributions::{normal_cdf, normal_quantile};
-use sheaf_statistics::compensated::CompensatedSum;
 
 /// Returns the bootstrap percentile interval (Efron and Tibshirani 1993, chapter 13), with linear interpolation.
 ///

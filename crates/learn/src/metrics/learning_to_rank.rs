@@ -9,9 +9,9 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
 use sheaf_learn_core::query_group::{self, MAX_RELEVANCE_LABEL, RankedQuery, is_relevance_label, query_ranges};
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_statistics::BySplit;
+use sheaf_learn_statistics::compensated::CompensatedSum;
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::BySplit;
-use sheaf_statistics::compensated::CompensatedSum;
 
 use super::MetricsOutput;
 use super::definition::{MetricDefinition, QueryMetric, QueryMetricKind, define_query_metric};

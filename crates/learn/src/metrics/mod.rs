@@ -47,9 +47,9 @@ mod sums;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_statistics::profile::ColumnProfile;
+use sheaf_learn_trees::objective::TreeObjective;
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_statistics::profile::ColumnProfile;
-use sheaf_trees::objective::TreeObjective;
 
 pub use binary_confusion::BinaryConfusion;
 pub use curves::EvaluationCurve;

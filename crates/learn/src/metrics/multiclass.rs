@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
+use sheaf_learn_statistics::compensated::CompensatedSum;
 use sheaf_numeric::partial::MergeablePartial as _;
-use sheaf_statistics::compensated::CompensatedSum;
 
 use super::outcome::MetricOutcome;
 use super::sums::{MetricSums, negative_log_likelihood};

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::model_kind::{ModelScorer, OwnMetricSums};
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_statistics::{BySplit, SinglePass};
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::{BySplit, SinglePass};
 
 use super::MetricsOutput;
 use super::scoring::SplitSelection;

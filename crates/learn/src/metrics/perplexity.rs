@@ -5,9 +5,9 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::kernels::feature_rows::add_scaled;
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
+use sheaf_learn_statistics::{BySplit, SinglePass};
 use sheaf_numeric::math::exp;
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::{BySplit, SinglePass};
 
 use super::MetricsOutput;
 use super::scoring::SplitSelection;

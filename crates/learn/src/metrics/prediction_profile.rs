@@ -13,8 +13,8 @@ use sheaf_learn_core::program::reduce_scatter::{ErasedReduceScatter, ExchangeRes
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm};
 use sheaf_learn_core::shard::EncodedShard;
 use sheaf_learn_core::spill::{SectionReader, StateSection};
+use sheaf_learn_statistics::SinglePass;
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::SinglePass;
 
 use super::MetricsOutput;
 use super::program::MetricsEvaluator;

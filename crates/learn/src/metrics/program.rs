@@ -12,10 +12,10 @@ use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::program::reduce_scatter::ErasedReduceScatter;
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
 use sheaf_learn_core::spill::{SectionReader, StateSection};
+use sheaf_learn_statistics::compensated::CompensatedSum;
+use sheaf_learn_statistics::{BySplit, merge_runs};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::compensated::CompensatedSum;
-use sheaf_statistics::{BySplit, merge_runs};
 
 use super::MetricsOutput;
 use super::auc::ThresholdScan;

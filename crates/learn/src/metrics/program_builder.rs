@@ -3,10 +3,10 @@
 use serde::Deserialize;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn_statistics::profile::ProfileSampler;
+use sheaf_learn_statistics::{SinglePassAlgorithm, parse_params};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::profile::ProfileSampler;
-use sheaf_statistics::{SinglePassAlgorithm, parse_params};
 
 use super::clusters::ClusterMetrics;
 use super::concordance::ConcordanceEvaluator;

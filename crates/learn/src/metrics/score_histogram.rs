@@ -7,9 +7,9 @@
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
-use sheaf_statistics::SortedRuns;
-use sheaf_statistics::compensated::CompensatedSum;
-use sheaf_statistics::sort_key::to_sort_key;
+use sheaf_learn_statistics::SortedRuns;
+use sheaf_learn_statistics::compensated::CompensatedSum;
+use sheaf_learn_statistics::sort_key::to_sort_key;
 
 use super::auc::{KeyRange, find_range};
 use super::scored_rows::ScoredRows;

@@ -9,8 +9,8 @@ use sheaf_learn_core::kernels::DesignMatrix;
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard};
+use sheaf_learn_statistics::numeric_values;
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_statistics::numeric_values;
 
 use crate::model::Model;
 

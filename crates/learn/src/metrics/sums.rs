@@ -4,12 +4,12 @@
 //! target is merged with Chan's formula.
 
 use serde::{Deserialize, Serialize};
+use sheaf_learn_statistics::compensated::CompensatedSum;
+use sheaf_learn_statistics::{SortedRuns, merge_runs};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::math;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
-use sheaf_statistics::compensated::CompensatedSum;
-use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::binary_confusion::BinaryConfusion;
 use super::curves::CurveAccumulator;

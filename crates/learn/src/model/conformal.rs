@@ -12,10 +12,10 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::blob::SharedBlobStore;
 use sheaf_learn_core::model_kind::{FeatureImportance, ModelKind, ModelScorer, check_shape};
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_learn_trees::model::TreeModel;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 use sheaf_numeric::target_transform::TargetTransform;
-use sheaf_trees::model::TreeModel;
 
 use super::Model;
 use super::forecast::SCALING_COLUMNS;

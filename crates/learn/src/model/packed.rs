@@ -4,7 +4,7 @@
 //! which are half of it, arrive as zeros, so such a model can predict but not explain. Stored models do not use this form.
 
 use serde::{Serialize, Serializer};
-use sheaf_trees::model::TreeModel;
+use sheaf_learn_trees::model::TreeModel;
 
 use super::Model;
 

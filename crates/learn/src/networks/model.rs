@@ -7,9 +7,9 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::fit_result::ModelTag;
 use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
+use sheaf_learn_trees::objective::LinkFunction;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_trees::objective::LinkFunction;
 
 use super::backpropagation::{BLOCK_ROWS, ForwardTrace, PackedNetwork};
 use super::inputs::NetworkInputs;

@@ -42,7 +42,7 @@ struct MemberParams {
 /// # Errors
 /// Returns an error if a program is unknown, its parameters are invalid, or the column counts exceed the schema.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let SharedScanParams { members: member_specs } = sheaf_statistics::parse_params(spec)?;
+    let SharedScanParams { members: member_specs } = sheaf_learn_statistics::parse_params(spec)?;
     let (mut members, mut first_column) = (Vec::new(), 0);
     for member_params in member_specs {
         let columns = member_params.columns.map_or(0..spec.schema.features.len(), |columns| first_column..first_column + columns);

@@ -11,8 +11,8 @@ use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::program::{DistributedProgram, ErasedShardState, ProgramSpec, sync_broadcast_variables};
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind, SharedSlice};
+use sheaf_learn_trees::model::TreeModel;
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger, covering_blocks};
-use sheaf_trees::model::TreeModel;
 
 /// Knuth's MMIX linear congruential generator, as used in the reference scripts: x ← 6364136223846793005·x +
 /// 1442695040888963407 mod 2⁶⁴. Each output is the upper 32 bits.

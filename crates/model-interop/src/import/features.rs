@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sheaf_job::features::FeatureOp;
-use sheaf_job::features::op::{AffineOp, CategoryLookupOp, FillOp, OneHotOp, ProductOp, SqlColumn, UnknownCategoryPolicy};
+use sheaf_job_spec::features::FeatureOp;
+use sheaf_job_spec::features::op::{AffineOp, CategoryLookupOp, FillOp, OneHotOp, ProductOp, SqlColumn, UnknownCategoryPolicy};
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::quote_identifier;
 

@@ -4,7 +4,7 @@
 //! with its rounding errors, so a split on a scaled value is a split on the raw value. Bisection finds the raw
 //! threshold, and every row then takes exactly the branch that it takes in the original library.
 
-use sheaf_trees::model::TreeModel;
+use sheaf_learn_trees::model::TreeModel;
 
 use super::features::{ImportedFeature, PreprocessingStep};
 use crate::import::features::{AffineScaling, round_to_f32};

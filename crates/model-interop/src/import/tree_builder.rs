@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use sheaf_trees::category_set::CategorySet;
-use sheaf_trees::tree::DecisionTree;
+use sheaf_learn_trees::category_set::CategorySet;
+use sheaf_learn_trees::tree::DecisionTree;
 
 use super::ImportError;
 

@@ -2,7 +2,7 @@
 
 use sheaf_learn::model::Model;
 use sheaf_learn_core::shard::EncodedSchema;
-use sheaf_trees::model::TreeModel;
+use sheaf_learn_trees::model::TreeModel;
 
 use super::ImportError;
 use super::features::{ImportedFeature, PreprocessingStep};

@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde_json::Value;
 use sheaf_learn::model::{LinearModel, Model, SoftmaxModel};
+use sheaf_learn_trees::model::TreeModel;
+use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::tree::DecisionTree;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::math;
 use sheaf_table_spec::feature_type::FeatureType;
-use sheaf_trees::model::TreeModel;
-use sheaf_trees::objective::LinkFunction;
-use sheaf_trees::tree::DecisionTree;
 
 use super::categories::{CategoryList, MAX_DENSE_CODES};
 use super::features::{ImportedFeature, PreprocessingStep};

@@ -1,5 +1,5 @@
 -- A predicate that is always null was lost when it was combined with NOT IN over a subquery, so the query returned rows
--- that it should have filtered out. The fix is in crates/sql/src/optimizer.rs.
+-- that it should have filtered out. The fix is in crates/sql-planner/src/optimizer.rs.
 -- cluster: --workers 2 --threads 1 --memory 4GiB
 
 -- name: minimized

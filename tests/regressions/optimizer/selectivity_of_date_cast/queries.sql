@@ -1,5 +1,5 @@
 -- DataFusion estimated a selectivity above 1 for a comparison with a timestamp cast to DATE, and failed an assertion.
--- The fix is in crates/sql/src/optimizer.rs.
+-- The fix is in crates/sql-planner/src/optimizer.rs.
 -- cluster: --workers 2 --threads 1 --memory 4GiB
 
 -- name: minimized

@@ -1,5 +1,5 @@
 -- A sorted join over a UNION lost its rows when Ballista converted the broadcast join to a shuffle join. The fix is in
--- crates/query/src/stages/mod.rs.
+-- crates/sql-distributed/src/stages/mod.rs.
 -- cluster: --workers 2 --threads 1 --memory 4GiB
 
 -- name: minimized

@@ -1,5 +1,5 @@
 -- The planner omitted the shuffle below a window because a LIMIT left few rows. Ballista then repartitioned within the
--- stage, and each task returned all rows. The fix is in crates/query/src/workarounds/reset_properties_after_shuffle.rs.
+-- stage, and each task returned all rows. The fix is in crates/sql-distributed/src/workarounds/reset_properties_after_shuffle.rs.
 -- cluster: --workers 2 --threads 1 --memory 4GiB
 
 -- name: minimized

@@ -1,5 +1,5 @@
 -- Ballista swapped the sides of a join without keys in a branch of UNION ALL. Every task of the union then ran that
--- branch, which repeated its rows. The fix is in crates/query/src/workarounds/stage_replanning.rs.
+-- branch, which repeated its rows. The fix is in crates/sql-distributed/src/workarounds/stage_replanning.rs.
 -- cluster: --workers 2 --threads 1 --memory 4GiB
 
 -- name: minimized

@@ -1,5 +1,5 @@
 -- Ballista swapped the sides of a hash join whose output order ORDER BY relied on, so the rows were out of order. The
--- fix is in crates/query/src/workarounds/join_barrier.rs.
+-- fix is in crates/sql-distributed/src/workarounds/join_barrier.rs.
 -- cluster: --workers 1 --threads 1 --memory 4GiB
 
 -- name: minimized

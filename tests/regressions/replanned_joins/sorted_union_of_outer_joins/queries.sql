@@ -1,5 +1,5 @@
 -- A sort over a UNION ALL of joins returned wrong rows after Ballista replanned a broadcast join. The fix is in
--- crates/query/src/stages/mod.rs. The query is not minimized: the planner now handles it correctly even without that fix.
+-- crates/sql-distributed/src/stages/mod.rs. The query is not minimized: the planner now handles it correctly even without that fix.
 -- cluster: --workers 2 --threads 1 --memory 4GiB
 
 -- name: original

@@ -1,5 +1,5 @@
 -- Ballista replanned an anti join below a window, and the window failed because its input was not sorted. The fix is in
--- crates/query/src/workarounds/join_barrier.rs.
+-- crates/sql-distributed/src/workarounds/join_barrier.rs.
 -- cluster: --workers 1 --threads 1 --memory 4GiB
 
 -- name: minimized

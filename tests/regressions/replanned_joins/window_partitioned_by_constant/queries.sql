@@ -1,5 +1,5 @@
 -- Ballista replanned a join below a window that is partitioned by a constant column, and the window failed because its
--- input was not sorted. The fix is in crates/query/src/workarounds/reset_properties_after_shuffle.rs.
+-- input was not sorted. The fix is in crates/sql-distributed/src/workarounds/reset_properties_after_shuffle.rs.
 -- cluster: --workers 1 --threads 1 --memory 4GiB
 
 -- name: minimized

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use sheaf_cluster::{JobId, ReplicatedState};
+use sheaf_cluster_scheduler::{JobId, ReplicatedState};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

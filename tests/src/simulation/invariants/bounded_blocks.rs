@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use sheaf_cluster::coverage::covering_blocks;
-use sheaf_cluster::{SchedulerCommand, SchedulerEvent, StageId, WorkerId};
+use sheaf_cluster_scheduler::coverage::covering_blocks;
+use sheaf_cluster_scheduler::{SchedulerCommand, SchedulerEvent, StageId, WorkerId};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

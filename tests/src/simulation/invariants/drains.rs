@@ -1,8 +1,8 @@
 //! Drain invariant: a draining worker gets no new leases, and is released only when it has no unfinished shards.
 
-use sheaf_cluster::SchedulerCommand;
-use sheaf_cluster::exchange::ExchangeMessage;
-use sheaf_cluster::step_loop::StepLoopCommand;
+use sheaf_cluster_scheduler::SchedulerCommand;
+use sheaf_cluster_scheduler::exchange::ExchangeMessage;
+use sheaf_cluster_scheduler::step_loop::StepLoopCommand;
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

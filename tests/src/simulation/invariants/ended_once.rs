@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{ClusterLogEntry, JobId, JobOutcome, JobState, LogEntryReply, ReplicatedState};
+use sheaf_cluster_scheduler::{ClusterLogEntry, JobId, JobOutcome, JobState, LogEntryReply, ReplicatedState};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

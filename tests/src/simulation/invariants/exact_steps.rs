@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::exchange::ExchangeMessage;
-use sheaf_cluster::step_loop::StepLoopCommand;
-use sheaf_cluster::{SchedulerCommand, StageId};
+use sheaf_cluster_scheduler::exchange::ExchangeMessage;
+use sheaf_cluster_scheduler::step_loop::StepLoopCommand;
+use sheaf_cluster_scheduler::{SchedulerCommand, StageId};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{CheckpointLocation, JobId, JobRecord, Term};
+use sheaf_cluster_scheduler::{CheckpointLocation, JobId, JobRecord, Term};
 
 use super::super::store::StoreWrite;
 use super::super::trace_format::format_write;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sheaf_cluster::{
+use sheaf_cluster_scheduler::{
     FencingToken, JobId, SchedulerCommand, SchedulerEvent, ShardBlock, StageId, StagePlan, Step, Term, WorkerId,
 };
 

@@ -1,6 +1,6 @@
 //! Invariant: no command is sent to a worker that has been declared lost.
 
-use sheaf_cluster::SchedulerCommand;
+use sheaf_cluster_scheduler::SchedulerCommand;
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

@@ -32,7 +32,7 @@ mod worker_terms;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use sheaf_cluster::{
+use sheaf_cluster_scheduler::{
     ClusterLogEntry, JobId, JobState, LogEntryReply, Millis, ReplicatedState, SchedulerCommand, SchedulerEvent,
     SchedulerStateMachine, StageId, Term,
 };

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{ClusterLogEntry, FencingToken, Millis, ReplicatedState, SchedulerCommand, Term};
+use sheaf_cluster_scheduler::{ClusterLogEntry, FencingToken, Millis, ReplicatedState, SchedulerCommand, Term};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{Millis, SchedulerStateMachine, StageId, WorkerId};
+use sheaf_cluster_scheduler::{Millis, SchedulerStateMachine, StageId, WorkerId};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

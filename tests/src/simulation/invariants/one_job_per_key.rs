@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sheaf_cluster::{ClusterLogEntry, JobId};
+use sheaf_cluster_scheduler::{ClusterLogEntry, JobId};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

@@ -7,7 +7,7 @@
 //! * Its deadline passed.
 //! * Its client canceled it.
 
-use sheaf_cluster::{ClusterLogEntry, FailKind, JobId, JobOutcome, Millis, SchedulingOptions};
+use sheaf_cluster_scheduler::{ClusterLogEntry, FailKind, JobId, JobOutcome, Millis, SchedulingOptions};
 
 use super::super::job::JobSpec;
 use super::{ReferenceModel, SimInvariant, SimObservation};
@@ -48,7 +48,7 @@ fn check_shard_failure(job: &JobId, spec: &JobSpec, message: &str, reference: &R
         return Ok(());
     }
     let max_attempts = SchedulingOptions::default().max_attempts;
-    let is_exhausted = |((stage, shard), count): (&(sheaf_cluster::StageId, u32), &u32)| {
+    let is_exhausted = |((stage, shard), count): (&(sheaf_cluster_scheduler::StageId, u32), &u32)| {
         stage.job == *job && *count >= max_attempts && message.contains(&format!("shard {shard} of stage {stage} "))
     };
     match reference.failures.iter().any(is_exhausted) {

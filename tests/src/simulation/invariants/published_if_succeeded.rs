@@ -1,7 +1,7 @@
 //! Invariant: the model registry agrees with the log. A job that succeeds has published a model. A job that fails or is
 //! canceled publishes none, not even later through a deposed leader.
 
-use sheaf_cluster::{ClusterLogEntry, JobOutcome};
+use sheaf_cluster_scheduler::{ClusterLogEntry, JobOutcome};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

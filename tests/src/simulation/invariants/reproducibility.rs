@@ -1,7 +1,7 @@
 //! Reproducibility invariant: every step input, stage result and job result is bit-for-bit identical to that of a
 //! fault-free run.
 
-use sheaf_cluster::{ClusterLogEntry, JobId, JobOutcome};
+use sheaf_cluster_scheduler::{ClusterLogEntry, JobId, JobOutcome};
 
 use super::super::job::expected_result;
 use super::super::problem::SimStageSpec;

@@ -2,7 +2,7 @@
 //!
 //! The only exception is speculative execution, which may assign a shard to a second, idle worker on a tick.
 
-use sheaf_cluster::{SchedulerCommand, SchedulerEvent};
+use sheaf_cluster_scheduler::{SchedulerCommand, SchedulerEvent};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

@@ -3,7 +3,7 @@
 //! The sender of an accepted block must still hold the lease on its shards, with the same token, in the current term
 //! and step.
 
-use sheaf_cluster::{SchedulerCommand, SchedulerEvent};
+use sheaf_cluster_scheduler::{SchedulerCommand, SchedulerEvent};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

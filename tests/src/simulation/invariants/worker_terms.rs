@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::Term;
+use sheaf_cluster_scheduler::Term;
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 

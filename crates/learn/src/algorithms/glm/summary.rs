@@ -192,7 +192,7 @@ impl ElementwisePartial for SummaryPasses {
 
 /// Builds the program from a [`SummaryRequest`].
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let request: SummaryRequest = sheaf_statistics::parse_params(spec)?;
+    let request: SummaryRequest = sheaf_learn_statistics::parse_params(spec)?;
     if request.point.len() != spec.schema.width() + 1 {
         return Err(LearnError::param(NAME, "the fit does not match the features"));
     }

@@ -12,8 +12,8 @@ use sheaf_learn_core::algorithm::{AlgorithmProgress, DistributedAlgorithm};
 use sheaf_learn_core::model_kind::ModelScorer;
 use sheaf_learn_core::program::reduce_scatter::{ErasedReduceScatter, ShuffleCapacity};
 use sheaf_learn_core::shard::EncodedShard;
+use sheaf_learn_statistics::{SortedRuns, merge_runs};
 use sheaf_numeric::partial::MergeablePartial;
-use sheaf_statistics::{SortedRuns, merge_runs};
 
 use super::cases::{AssessmentCase, CaseBuilder, SharedCaseCache};
 use super::{AssessmentResult, CaseMetrics, MAX_SLICES, SliceValues};

@@ -12,9 +12,9 @@ mod reduce_scatter;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedSchema};
+use sheaf_learn_statistics::SinglePassAlgorithm;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
-use sheaf_statistics::SinglePassAlgorithm;
 
 use self::case_batches::CaseBatchEvaluator;
 use self::cases::CaseBuilder;
@@ -36,7 +36,7 @@ pub const NAME: &str = "assess";
 /// # Errors
 /// Returns an error if the parameters are inconsistent with each other or with the schema.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let assessment: AssessmentSpec = sheaf_statistics::parse_params(spec)?;
+    let assessment: AssessmentSpec = sheaf_learn_statistics::parse_params(spec)?;
     let features = spec.schema.features.iter().take(assessment.feature_count).cloned().collect();
     let schema = EncodedSchema { features, classes: spec.schema.classes.clone() };
     assessment.models.iter().try_for_each(|model| model.check(&schema))?;

@@ -1,0 +1,119 @@
+//! Dynamic file pruning: a `MERGE` skips the files whose statistics exclude all keys of its source.
+//!
+//! Workers sort the keys into a bounded number of ranges, so a small source also skips the files between its keys. Only
+//! the bounds of the ranges reach the coordinator.
+
+use std::collections::BTreeSet;
+
+use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::datatypes::{DataType, Fields};
+use arrow::row::{RowConverter, SortField};
+use datafusion::common::{Column, DataFusionError, ScalarValue};
+use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::snapshot::TableSnapshot;
+use sheaf_data_formats::types;
+use sheaf_table_spec::SqlQuery;
+use sheaf_table_spec::table_change::list_join_keys;
+
+use super::assignments::find_field;
+use super::queries::{GeneratedQuery, ResolvedChange};
+
+const KEYS_VIEW: &str = "statement__keys";
+/// The number of files from which skipping some may save more than another query costs.
+pub(super) const MIN_FILES: usize = 8;
+const MAX_RANGES: usize = 4096;
+/// The size of a source's files above which it is not sorted, and has one range.
+const MAX_SORTED_BYTES: u64 = 64 << 20;
+
+/// A column of the target that must equal one of the source.
+pub(super) struct JoinKey {
+    column: String,
+    /// The SQL of the source's column.
+    source: String,
+    /// A type that holds the values of both.
+    data_type: DataType,
+}
+
+/// Returns the keys by which a statement can skip files.
+pub(super) fn find_keys(change: &ResolvedChange, source_columns: &Fields) -> Vec<JoinKey> {
+    let ResolvedChange { statement, dialect, old_columns, .. } = change;
+    let Some(source) = statement.source.as_ref().filter(|_| statement.target_only.is_empty()) else { return Vec::new() };
+    let resolve = |[left, right]: [String; 2]| {
+        let left = find_field(old_columns, &left)?;
+        let right = find_field(source_columns, &right)?;
+        let data_type = match (left.data_type(), types::source_type(right.data_type())?) {
+            (left, right) if left.is_integer() && right.is_integer() => DataType::Decimal128(20, 0),
+            (left @ (DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..) | DataType::Decimal128(..)), right)
+                if *left == right =>
+            {
+                right
+            }
+            _ => return None,
+        };
+        Some(JoinKey {
+            column: left.name().clone(),
+            source: format!("{}.{}", source.alias, dialect.quote(right.name())),
+            data_type,
+        })
+    };
+    let condition = SqlQuery::new(*dialect, change.condition());
+    list_join_keys(&condition, &statement.alias, &source.alias).into_iter().filter_map(resolve).collect()
+}
+
+/// Returns the query with a row for each range, which has the minimum and the maximum of each key.
+pub(super) fn select_ranges(change: &ResolvedChange, keys: &[JoinKey], source_bytes: u64) -> Option<GeneratedQuery> {
+    let relation = &change.statement.source.as_ref()?.relation;
+    let names: Vec<String> = (0..keys.len()).map(|index| format!("key_{index}")).collect();
+    let items: Vec<String> = keys.iter().zip(&names).map(|(key, name)| format!("{} AS {name}", key.source)).collect();
+    let view = change.create_view(KEYS_VIEW, format!("SELECT {} FROM {relation}", items.join(", ")));
+
+    let bounds: Vec<String> = names.iter().map(|name| format!("min({name}) AS min_{name}, max({name}) AS max_{name}")).collect();
+    let tiles = format!("SELECT *, ntile({MAX_RANGES}) OVER (ORDER BY {}) AS tile FROM {KEYS_VIEW}", names.join(", "));
+    let from = if source_bytes > MAX_SORTED_BYTES { KEYS_VIEW.to_owned() } else { format!("({tiles}) AS tiles GROUP BY tile") };
+    Some(GeneratedQuery { tables: vec![view], sql: format!("SELECT {} FROM {from}", bounds.join(", ")) })
+}
+
+/// Returns the locations of the files in which some key is outside all `ranges`.
+pub(super) fn exclude_files(
+    snapshot: &TableSnapshot,
+    keys: &[JoinKey],
+    ranges: &RecordBatch,
+) -> Result<BTreeSet<String>, DataFusionError> {
+    let mut excluded = BTreeSet::new();
+    for (key, ranges) in keys.iter().zip(ranges.columns().chunks(2)) {
+        let Some(bounds) = find_bounds(snapshot, &key.column) else { continue };
+        let converter = RowConverter::new(vec![SortField::new(key.data_type.clone())])?;
+        let convert = |values: &ArrayRef| converter.convert_columns(&[cast_strict(values, &key.data_type)?]);
+        let starts = convert(&ranges[0])?;
+        let ends = convert(&ranges[1])?;
+        let minimums = convert(&bounds[0])?;
+        let maximums = convert(&bounds[1])?;
+
+        // The ranges of a later key may overlap, so each gets the largest end so far. Null sorts before all values.
+        let mut sorted: Vec<_> = starts.iter().zip(ends.iter()).collect();
+        sorted.sort();
+        for index in 1..sorted.len() {
+            sorted[index].1 = sorted[index].1.max(sorted[index - 1].1);
+        }
+        for (index, file) in snapshot.files.iter().enumerate() {
+            let begun = &sorted[..sorted.partition_point(|(start, _)| *start <= maximums.row(index))];
+            if bounds.iter().all(|bound| bound.is_valid(index)) && begun.last().is_none_or(|(_, end)| *end < minimums.row(index))
+            {
+                excluded.insert(file.location.clone());
+            }
+        }
+    }
+    Ok(excluded)
+}
+
+/// Returns the minimum and the maximum of a column in each file, with null where they are unknown.
+fn find_bounds(snapshot: &TableSnapshot, name: &str) -> Option<[ArrayRef; 2]> {
+    let partitions: Option<Vec<_>> = snapshot.files.iter().map(|file| file.partition_values.get(name).cloned()).collect();
+    if let Some(values) = partitions {
+        let values = ScalarValue::iter_to_array(values).ok()?;
+        return Some([values.clone(), values]);
+    }
+    let statistics = snapshot.statistics.as_ref()?;
+    let column = Column::new_unqualified(name);
+    Some([statistics.min_values(&column)?, statistics.max_values(&column)?])
+}

@@ -1,0 +1,460 @@
+//! Copy-on-write planning of `MERGE`, `UPDATE`, `DELETE` and `OPTIMIZE`: turns a statement into jobs with ordinary queries.
+//!
+//! 1. A source that is expensive, or that calls Python or a model, is materialized.
+//! 2. The ranges of the source's keys exclude files of the target.
+//! 3. One query finds the files with a changed row. It reads only the columns of the conditions, and returns a row per file.
+//! 4. Another reads only those files, and returns the rows that replace them, together with the inserted ones.
+//!
+//! Both queries read the pinned version of the table. A statement is validated by planning the second over no files.
+
+mod assignments;
+mod key_ranges;
+mod queries;
+mod replace_where;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch};
+use arrow::compute::concat_batches;
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Int64Type, Schema};
+use datafusion::logical_expr::LogicalPlan;
+use futures::TryStreamExt as _;
+use futures::future::BoxFuture;
+use sheaf_data_formats::delta::{DeltaLayout, read_snapshot, write};
+use sheaf_data_formats::snapshot::TableSnapshot;
+use sheaf_data_formats::table::row_position::first_position;
+use sheaf_data_formats::types;
+use sheaf_data_formats::write_scope::{FileRewrite, WriteScope};
+use sheaf_data_shards::Dataset;
+use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_data_shards::query::QueryRequest;
+use sheaf_data_shards::query::planned_query::AdhocQueryPlan;
+use sheaf_data_storage::error::DataError;
+use sheaf_errors::JobError;
+use sheaf_job_spec::Job;
+use sheaf_sql_planner::execution_context::ExecutionContext;
+use sheaf_sql_planner::open_table::count_rows;
+use sheaf_sql_planner::partition_filter::PartitionSelection;
+use sheaf_sql_planner::sql::select_all_sql;
+use sheaf_table_spec::sql_tokens::SqlTokens;
+use sheaf_table_spec::table_change::{ChangeOperation, TableChange, find_table, may_read_table, not_delta_error};
+use sheaf_table_spec::{FileSelection, SqlQuery, TableSpec};
+
+use self::assignments::{ClauseResolver, add_fields};
+use self::key_ranges::JoinKey;
+pub use self::queries::AffectedFiles;
+use self::queries::{CANDIDATE_FILES, CHANGED_FILES, ClauseGroup, GENERATED_PREFIX, GeneratedQuery, ResolvedChange};
+pub use self::replace_where::expand_replace_where;
+use crate::plan::plan;
+use crate::reader::ShardReader;
+use crate::write_scope::{WritingJob, list_tables};
+
+const SOURCE: &str = "statement__source";
+
+/// Derives the jobs of a statement's steps.
+pub struct ChangePlanner {
+    /// The statement's job, without the target unless other SQL may read that.
+    job: Job,
+    execution: ExecutionContext,
+    now_ns: i64,
+    change: ResolvedChange,
+    /// The keys by which files are skipped, and the snapshot with their statistics.
+    skipping: Option<(Vec<JoinKey>, TableSnapshot)>,
+    warnings: BTreeSet<String>,
+    /// The job that computes the source, if that should happen only once.
+    pub source_job: Option<Job>,
+}
+
+impl ChangePlanner {
+    /// Resolves the statement of a job for which `Job::bind_changed_table` has succeeded.
+    #[inline(never)]
+    pub fn open<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> BoxFuture<'a, Result<Box<Self>, DataError>> {
+        Box::pin(async move {
+            let sql = SqlQuery::decode(job.prepare.as_deref().unwrap_or_default());
+            let mut statement =
+                TableChange::parse(&sql, "prepare")?.ok_or_else(|| DataError::internal("prepare", "not a table change"))?;
+            // The session can turn it on too.
+            statement.evolves_schema |= job.write.options.schema_mode.is_some();
+            if statement.source.as_ref().is_some_and(|source| source.relation == replace_where::CHECKED_ROWS) {
+                statement.operation = ChangeOperation::Replace;
+            }
+            let target = find_table(&job.tables, &statement.table, "prepare")?.clone();
+            if job.write.prepared.as_ref() != Some(&target.path) {
+                return Err(DataError::internal("prepare", "the changed table is not the job's output"));
+            }
+            let layout = read_target(&statement, &target, execution).await?;
+            let columns = convert_columns(layout.arrow_schema()?.fields())?;
+
+            let mut job = job.clone();
+            let is_in_view =
+                job.tables.iter().flat_map(|table| &table.sql).any(|sql| may_read_table(&SqlQuery::decode(sql), &target.name));
+            job.tables.retain(|table| table.name != target.name || statement.rereads_table || is_in_view);
+            let change = ResolvedChange {
+                statement,
+                dialect: sql.dialect(),
+                session_hint: SqlTokens::new(&sql).session_hint(0),
+                target,
+                old_columns: columns.clone(),
+                columns,
+                groups: Vec::new(),
+                excluded_files: Default::default(),
+            };
+            let mut planner = Box::new(Self {
+                job,
+                execution: execution.with_shared_tables(),
+                now_ns,
+                change,
+                skipping: None,
+                warnings: BTreeSet::new(),
+                source_job: None,
+            });
+
+            let source_columns = planner.inspect_source().await?;
+            planner.resolve_clauses(&source_columns, &layout)?;
+            planner.convert_values().await?;
+            let keys = key_ranges::find_keys(&planner.change, &source_columns);
+            if !keys.is_empty() {
+                let snapshot = planner.read_snapshot().await?;
+                planner.skipping = (snapshot.files.len() >= key_ranges::MIN_FILES).then_some((keys, snapshot));
+            }
+            Ok(planner)
+        })
+    }
+
+    /// Returns the kind of the statement.
+    pub fn operation(&self) -> ChangeOperation {
+        self.change.statement.operation
+    }
+
+    async fn read_snapshot(&self) -> Result<TableSnapshot, DataError> {
+        let target = &self.change.target;
+        let stores = &self.execution.stores;
+        read_snapshot(stores, &stores.canonical(&target.path)?, target.select_version()?, "prepare").await
+    }
+
+    fn create_job(&self, query: GeneratedQuery) -> Job {
+        Job { tables: [self.job.tables.clone(), query.tables].concat(), prepare: Some(query.sql), ..self.job.clone() }
+    }
+
+    /// Plans a job's query without requiring that its columns can be stored.
+    async fn describe(&self, job: &Job) -> Result<LogicalPlan, DataError> {
+        let Job { prepare, tables, params, functions, sql_models, .. } = job.expand_sql()?.into_owned();
+        let sql = prepare.unwrap_or_default();
+        let request = QueryRequest { sql, tables, params, functions, sql_models, now_ns: self.now_ns, ..QueryRequest::default() };
+        let session = self.execution.create_session(self.now_ns);
+        Ok(AdhocQueryPlan::plan(&session, &self.execution, &request, "prepare").await.map_err(locate_error)?.logical)
+    }
+
+    /// Returns the columns of the source, and decides whether it is materialized.
+    async fn inspect_source(&mut self) -> Result<Fields, DataError> {
+        let Some(source) = &self.change.statement.source else { return Ok(Fields::empty()) };
+        let view = self.change.create_view(SOURCE, format!("SELECT * FROM {}", source.relation));
+        let job = self.create_job(GeneratedQuery { tables: vec![view], sql: select_all_sql(SOURCE) });
+        let query = self.describe(&job).await?;
+        let columns = query.schema().fields().clone();
+
+        let can_store = columns.iter().all(|column| types::prepared_type(column.data_type()).is_some());
+        if job.uses_python() || (can_store && (!job.sql_models.is_empty() || !is_cheap(&query))) {
+            self.source_job = Some(job);
+        }
+        Ok(columns)
+    }
+
+    fn resolve_clauses(&mut self, source_columns: &Fields, layout: &DeltaLayout) -> Result<(), JobError> {
+        let ResolvedChange { statement, dialect, old_columns, groups, .. } = &mut self.change;
+        // The new rows of an overwrite follow the rules of a write: they may omit columns, but none is dropped.
+        let is_overwrite = statement.operation == ChangeOperation::Replace;
+        if is_overwrite {
+            let may_evolve = |column: &Field| old_columns.find(column.name()).is_none() || column.data_type().is_nested();
+            let mut columns = source_columns.to_vec();
+            columns.retain(|column| !(column.data_type().is_null() || (statement.evolves_schema && may_evolve(column))));
+            layout.check_columns(&Schema::new(convert_columns(&Fields::from(columns))?))?;
+        }
+        let resolver = ClauseResolver {
+            table: old_columns,
+            table_name: &statement.table,
+            source: source_columns,
+            source_alias: statement.source.as_ref().map_or("", |source| source.alias.as_str()),
+            dialect: *dialect,
+            evolves_schema: statement.evolves_schema || is_overwrite,
+        };
+        for sql in statement.condition.iter().chain(statement.source.as_ref().map(|source| &source.relation)) {
+            resolver.check_literals(sql)?;
+        }
+        if statement.source.is_some() && rewrites_files(statement) {
+            groups.push((ClauseGroup::Matched, resolver.resolve(&statement.matched)?));
+        }
+        if !statement.target_only.is_empty() {
+            groups.push((ClauseGroup::TargetOnly, resolver.resolve(&statement.target_only)?));
+        }
+
+        for clauses in [&statement.matched, &statement.source_only, &statement.target_only] {
+            self.warnings.extend(resolver.warn_of_new_columns(clauses));
+        }
+
+        let inserts = resolver.resolve(&statement.source_only)?;
+        for name in old_columns.iter().map(|column| column.name()).filter(|name| layout.has_default(name)) {
+            if inserts.iter().any(|insert| insert.assignments.iter().all(|assignment| assignment.path[0] != *name)) {
+                let message =
+                    format!("INSERT omits column `{name}`, but MERGE does not support the feature `allowColumnDefaults`");
+                return Err(JobError::at("prepare", message).hint("give the column a value"));
+            }
+        }
+        groups.extend((!inserts.is_empty()).then_some((ClauseGroup::SourceOnly, inserts)));
+        Ok(())
+    }
+
+    /// Returns the type of each assigned value.
+    async fn infer_value_types(&self) -> Result<Vec<DataType>, DataError> {
+        let mut value_types = Vec::new();
+        for (group, clauses) in &self.change.groups {
+            let assignments: Vec<_> = clauses.iter().flat_map(|clause| &clause.assignments).collect();
+            let copied_types: Option<Vec<_>> = assignments.iter().map(|assignment| assignment.copied_type.clone()).collect();
+            if let Some(copied_types) = copied_types {
+                value_types.extend(copied_types);
+                continue;
+            }
+            let names: Vec<&str> = assignments.iter().map(|assignment| assignment.name.as_str()).collect();
+            let sql = format!("SELECT {} FROM {}", names.join(", "), group.view_name());
+            let job = self.create_job(GeneratedQuery { sql, ..self.change.rewrite(&AffectedFiles::default()) });
+            let values = self.describe(&job).await?;
+            value_types.extend(values.schema().fields().iter().map(|value| value.data_type().clone()));
+        }
+        Ok(value_types.into_iter().map(|data_type| types::source_type(&data_type).unwrap_or(data_type)).collect())
+    }
+
+    /// Converts the assigned values, and adds the columns and struct fields that only they have.
+    async fn convert_values(&mut self) -> Result<(), DataError> {
+        let value_types = self.infer_value_types().await?;
+        let ResolvedChange { statement, dialect, session_hint, old_columns, columns, groups, .. } = &mut self.change;
+        let assignments = groups.iter_mut().flat_map(|(_, clauses)| clauses).flat_map(|clause| &mut clause.assignments);
+        for (assignment, data_type) in assignments.zip(&value_types) {
+            *columns = add_fields(columns, &assignment.path, data_type);
+            // A cast would drop the new fields silently.
+            if !statement.evolves_schema && columns != old_columns {
+                let path = assignment.path.join(".");
+                let message = format!("the value for `{path}` is {}, with a field that the table lacks", types::name(data_type));
+                return Err(JobError::at("prepare", message)
+                    .hint("rename or drop it, or write MERGE WITH SCHEMA EVOLUTION")
+                    .into());
+            }
+            assignment.convert(data_type, columns, *dialect, session_hint, statement.evolves_schema)?;
+        }
+        *columns = convert_columns(columns)?;
+        Ok(())
+    }
+
+    /// Plans one of the statement's jobs. Errors and warnings about generated SQL point to the statement.
+    pub async fn plan(&self, job: &Job) -> Result<DatasetPlan, DataError> {
+        let mut planned = plan(job, &self.execution, self.now_ns).await.map_err(locate_error)?;
+        // The queries read the target under other names.
+        let unused_target = format!("tables.{}: the query does not read this table", self.change.target.name);
+        planned.warnings.retain(|warning| *warning != unused_target);
+        for warning in &mut planned.warnings {
+            if let Some((_, text)) = warning.split_once(": ").filter(|(path, _)| path.contains(GENERATED_PREFIX)) {
+                *warning = format!("prepare: {text}");
+            }
+        }
+        planned.warnings.extend(self.warnings.iter().cloned());
+        Ok(planned)
+    }
+
+    /// Replaces the source by the materialized result of [`Self::source_job`].
+    pub fn use_source(&mut self, rows: &Dataset) {
+        let Some(source) = &mut self.change.statement.source else { return };
+        let Some((directory, _)) = rows.files.first().and_then(|file| file.location.rsplit_once('/')) else {
+            source.relation = format!("(SELECT * FROM {} WHERE false) AS {}", source.relation, source.alias);
+            return;
+        };
+        // The directory may also have the files of failed attempts, and the files have row IDs.
+        let file_selection = Some(FileSelection::Listed(rows.files.iter().map(|file| file.location.clone()).collect()));
+        // Undeclared bytes that look like text would be read as text.
+        let binary_columns = rows.columns.iter().filter(|column| types::parse(&column.kind) == Some(DataType::Binary));
+        let schema = binary_columns.map(|column| (column.name.clone(), column.kind.clone())).collect();
+        self.job.tables.push(TableSpec { file_selection, schema, ..TableSpec::from_path(SOURCE, directory) });
+        let columns: Vec<String> = rows.columns.iter().map(|column| self.change.dialect.quote(&column.name)).collect();
+        source.relation = format!("(SELECT {} FROM {SOURCE}) AS {}", columns.join(", "), source.alias);
+    }
+
+    /// Returns the job that finds the ranges of the source's keys, if those may exclude files. `validated` is the plan of
+    /// the rewrite over no files.
+    pub fn key_range_job(&self, validated: &DatasetPlan) -> Option<Job> {
+        let (keys, _) = self.skipping.as_ref()?;
+        let source_bytes = list_tables(validated).iter().flat_map(|table| &table.files).map(|file| file.size).sum();
+        Some(self.create_job(key_ranges::select_ranges(&self.change, keys, source_bytes)?))
+    }
+
+    /// Excludes files from the search by the result of [`Self::key_range_job`], and returns their number.
+    pub async fn exclude_files(&mut self, ranges: Dataset) -> Result<usize, DataError> {
+        let ranges = self.read_summary(ranges).await?;
+        let Some((keys, snapshot)) = self.skipping.take() else { return Ok(0) };
+        let excluded = key_ranges::exclude_files(&snapshot, &keys, &ranges);
+        self.change.excluded_files = excluded.map_err(|error| DataError::internal("prepare", error))?;
+        Ok(self.change.excluded_files.len())
+    }
+
+    /// Reads a result that has one row for each file or range.
+    async fn read_summary(&self, result: Dataset) -> Result<RecordBatch, DataError> {
+        let schema = result.schema();
+        let mut batches = Vec::new();
+        if result.rows() > 0 {
+            let shard_count = result.shard_count();
+            let mut shards =
+                ShardReader::open(Arc::new(result), self.execution.stores.clone(), None).await?.shards(0..shard_count);
+            while let Some(shard) = shards.try_next().await? {
+                batches.push(shard.batch);
+            }
+        }
+        concat_batches(&schema, &batches).map_err(|error| DataError::internal("prepare", error))
+    }
+
+    /// Returns the job that finds the affected files. `OPTIMIZE` does not run it.
+    pub fn search_job(&self) -> Job {
+        self.create_job(self.change.find_files())
+    }
+
+    /// Reads the result of [`Self::search_job`], whose plan is `search`.
+    pub async fn read_affected_files(&self, search: &DatasetPlan, result: Dataset) -> Result<AffectedFiles, DataError> {
+        let mut affected = AffectedFiles::default();
+        let candidates = list_tables(search).iter().find(|table| table.name == CANDIDATE_FILES);
+        let result = self.read_summary(result).await?;
+        for row in 0..result.num_rows() {
+            let [position, updated, deleted, most_matches, most_updates] =
+                [0, 1, 2, 3, 4].map(|column| result.column(column).as_primitive::<Int64Type>().value(row));
+            if most_updates > 1 {
+                let message = format!("{most_updates} source rows match one row of the target, so MERGE cannot update it");
+                return Err(JobError::at("prepare", message)
+                    .hint("keep one source row for each key, or make ON stricter")
+                    .into());
+            }
+            let file = candidates.and_then(|table| table.files.get((position / first_position(1)) as usize));
+            let file = file.ok_or_else(|| DataError::internal("prepare", "a changed row is in none of the table's files"))?;
+
+            affected.matched.insert(file.location.clone());
+            affected.changed.extend((updated + deleted > 0).then(|| file.location.clone()));
+            affected.has_repeated_matches |= most_matches > 1;
+            affected.counts.num_updated_rows += updated.unsigned_abs();
+            affected.counts.num_deleted_rows += deleted.unsigned_abs();
+        }
+        Ok(affected)
+    }
+
+    /// Returns the files that `OPTIMIZE` rewrites.
+    pub async fn plan_compaction(&self) -> Result<AffectedFiles, DataError> {
+        let ResolvedChange { statement, dialect, session_hint, target, .. } = &self.change;
+        let stores = &self.execution.stores;
+        let condition = SqlQuery::new(*dialect, statement.condition.as_deref().unwrap_or("true"));
+        let condition = PartitionSelection::Satisfying(condition.enclose(session_hint, ""));
+        let filter = WritingJob { job: &self.job, stores, now_ns: self.now_ns }.create_filter(&target.name, condition);
+        let changed = write::plan_compaction(stores, &stores.canonical(&target.path)?, pinned_version(target), filter).await?;
+        Ok(AffectedFiles { changed, ..AffectedFiles::default() })
+    }
+
+    /// Returns the job whose rows replace those of the changed files.
+    pub fn rewrite_job(&self, files: &AffectedFiles) -> Job {
+        self.create_job(self.change.rewrite(files))
+    }
+
+    /// Returns whether the user's tables have the same files in two plans of [`Self::rewrite_job`]. If they do not, the
+    /// search may have seen other rows than the rewrite.
+    pub fn has_same_inputs(&self, validated: &DatasetPlan, rewrite: &DatasetPlan) -> bool {
+        let mut tables = list_tables(rewrite).iter().filter(|table| !table.name.starts_with(GENERATED_PREFIX));
+        // A materialized source no longer needs its files.
+        let is_materialized = self.job.tables.iter().any(|table| table.name == SOURCE);
+        tables.all(|table| {
+            let earlier = list_tables(validated).iter().find(|earlier| earlier.name == table.name);
+            let mut files = earlier.into_iter().flat_map(|earlier| &earlier.files);
+            if is_materialized { table.files.iter().all(|file| files.any(|other| other == file)) } else { files.eq(&table.files) }
+        })
+    }
+
+    /// Returns the scope of the commit, after checking that the rewrite has lost none of its `written_rows`.
+    pub async fn describe_commit(&self, files: AffectedFiles, written_rows: u64) -> Result<WriteScope, DataError> {
+        let ResolvedChange { statement, target, .. } = &self.change;
+        let AffectedFiles { changed, mut counts, .. } = files;
+        let old_rows = count_rows(&self.execution, &self.change.select_files(CHANGED_FILES, &changed)).await?;
+        let kept_rows = old_rows.saturating_sub(counts.num_deleted_rows);
+        if written_rows < kept_rows || (written_rows > kept_rows && statement.source_only.is_empty()) {
+            let message =
+                format!("{kept_rows} rows should remain of the rewritten files, but {written_rows} do; nothing was changed");
+            return Err(JobError::at("prepare", message).hint("use only deterministic functions in conditions").into());
+        }
+        counts.num_inserted_rows = written_rows - kept_rows;
+        counts.num_affected_rows = counts.num_inserted_rows + counts.num_updated_rows + counts.num_deleted_rows;
+        counts.num_removed_files = changed.len() as u64;
+
+        let search_job = self.search_job();
+        let reader = WritingJob { job: &search_job, stores: &self.execution.stores, now_ns: self.now_ns };
+        let read = reader.describe_read(reader.list_tables_at(&target.path));
+        let read = read.ok_or_else(|| DataError::internal(&target.path, "the version of the changed table was not pinned"))?;
+        let condition = match (statement.operation, statement.target_only.first()) {
+            (ChangeOperation::Replace, Some(deletion)) => deletion.condition.as_ref().map(|sql| sql.replace("\n)", ")")),
+            _ => statement.condition.clone(),
+        };
+        let rewrite = FileRewrite { operation: statement.operation, condition, removed: changed, counts };
+        Ok(WriteScope { read: Some(read), rewrite: Some(Box::new(rewrite)), ..WriteScope::default() })
+    }
+}
+
+fn pinned_version(table: &TableSpec) -> Option<u64> {
+    Some(table.pinned.as_ref()?.version?.unsigned_abs())
+}
+
+/// Returns false for a `MERGE` that only inserts.
+fn rewrites_files(statement: &TableChange) -> bool {
+    statement.source.is_none() || !statement.matched.is_empty() || !statement.target_only.is_empty()
+}
+
+/// Returns the layout of a statement's target, or the reason why the statement cannot change it.
+async fn read_target(
+    statement: &TableChange,
+    target: &TableSpec,
+    execution: &ExecutionContext,
+) -> Result<DeltaLayout, DataError> {
+    if target.version.is_some() || target.as_of.is_some() {
+        let error = JobError::at("prepare", format!("only the latest version of `{}` can be changed", target.name));
+        return Err(error.hint("name the table without a version").into());
+    }
+    let location = execution.stores.canonical(&target.path)?;
+    let rewriter = rewrites_files(statement).then_some(statement.operation);
+    let layout = write::read_layout(&execution.stores, &location, pinned_version(target), rewriter).await?;
+    Ok(layout.ok_or_else(|| not_delta_error(&target.name, "prepare"))?)
+}
+
+/// Returns the columns with the types that SQL sees.
+fn convert_columns(columns: &Fields) -> Result<Fields, JobError> {
+    let convert = |column: &FieldRef| match types::source_type(column.data_type()) {
+        Some(data_type) => Ok(Field::new(column.name(), data_type, true)),
+        None => Err(JobError::at(
+            "prepare",
+            format!("column `{}` is {}, which cannot be written", column.name(), types::name(column.data_type())),
+        )
+        .hint("give it another type, with CAST if it is new")),
+    };
+    columns.iter().map(convert).collect()
+}
+
+/// Returns whether a query costs little more than reading its stored result would.
+fn is_cheap(query: &LogicalPlan) -> bool {
+    use LogicalPlan as P;
+    matches!(
+        query,
+        P::TableScan(_)
+            | P::Values(_)
+            | P::EmptyRelation(_)
+            | P::Projection(_)
+            | P::Filter(_)
+            | P::SubqueryAlias(_)
+            | P::Union(_)
+    ) && query.inputs().into_iter().all(is_cheap)
+}
+
+fn locate_error(error: DataError) -> DataError {
+    match error {
+        DataError::Job(error) if error.path.starts_with("prepare") || error.path.contains(GENERATED_PREFIX) => {
+            JobError { path: "prepare".to_owned(), ..error }.into()
+        }
+        other => other,
+    }
+}

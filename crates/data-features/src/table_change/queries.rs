@@ -1,0 +1,253 @@
+//! The SQL that a table change runs: the query that finds the affected files, and the one that rewrites them.
+//!
+//! The user's expressions are in views of the statement's dialect. The queries over those are in the default dialect.
+
+use std::collections::BTreeSet;
+
+use arrow::datatypes::{FieldRef, Fields};
+use sheaf_data_formats::table::row_position::first_position;
+use sheaf_sql_planner::number_literals::with_exact_decimals;
+use sheaf_table_spec::table_change::{ChangeCounts, MergeSource, TableChange};
+use sheaf_table_spec::{FileSelection, SqlDialect, SqlQuery, TableSpec, quote_identifier};
+
+use super::assignments::{ColumnAssignment, ResolvedClause, assign, cast};
+
+/// The start of the names of all generated tables and views.
+pub(super) const GENERATED_PREFIX: &str = "statement__";
+/// The target with all files that the condition does not exclude, and with row positions.
+pub(super) const CANDIDATE_FILES: &str = "statement__candidates";
+/// The target with the files that are rewritten.
+pub(super) const CHANGED_FILES: &str = "statement__changed";
+/// The target with the files in which a source row has a match.
+const MATCHED_FILES: &str = "statement__matched";
+const EFFECTS_VIEW: &str = "statement__effects";
+
+const POSITION: &str = "position_of_target_row";
+const IS_MATCH: &str = "has_source_row";
+/// The number of the clause that applies to a row, from 1. It is 0 if none does.
+const CLAUSE: &str = "clause_of_row";
+
+/// The effects of a clause. The larger one wins if a row has several.
+const DELETED: usize = 1;
+const UPDATED: usize = 2;
+
+/// The files that a statement affects.
+#[derive(Debug, Default)]
+pub struct AffectedFiles {
+    /// The locations of the files that are rewritten.
+    pub changed: BTreeSet<String>,
+    /// The locations of the files that are needed to tell which source rows have a match.
+    pub(super) matched: BTreeSet<String>,
+    /// Whether a target row matches several source rows.
+    pub(super) has_repeated_matches: bool,
+    /// The numbers of updated and deleted rows.
+    pub(super) counts: ChangeCounts,
+}
+
+/// A query, with the tables and views that it adds to those of the job.
+pub(super) struct GeneratedQuery {
+    pub(super) tables: Vec<TableSpec>,
+    pub(super) sql: String,
+}
+
+/// The rows to which a group of clauses applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClauseGroup {
+    Matched,
+    SourceOnly,
+    TargetOnly,
+}
+
+impl ClauseGroup {
+    pub(super) fn view_name(self) -> &'static str {
+        match self {
+            Self::Matched => "statement__matched_rows",
+            Self::SourceOnly => "statement__source_rows",
+            Self::TargetOnly => "statement__target_rows",
+        }
+    }
+}
+
+/// A statement whose names are resolved.
+pub(super) struct ResolvedChange {
+    pub(super) statement: TableChange,
+    pub(super) dialect: SqlDialect,
+    /// The statement's `SESSION` hint, or empty.
+    pub(super) session_hint: String,
+    pub(super) target: TableSpec,
+    /// The columns before the statement.
+    pub(super) old_columns: Fields,
+    /// The columns after schema evolution.
+    pub(super) columns: Fields,
+    /// The groups whose rows are written.
+    pub(super) groups: Vec<(ClauseGroup, Vec<ResolvedClause>)>,
+    /// The locations of the files that cannot have a key of the source.
+    pub(super) excluded_files: BTreeSet<String>,
+}
+
+impl ResolvedChange {
+    pub(super) fn select_files(&self, name: &str, locations: &BTreeSet<String>) -> TableSpec {
+        let file_selection = Some(FileSelection::Listed(locations.clone()));
+        TableSpec { name: name.to_owned(), file_selection, row_position: None, ..self.target.clone() }
+    }
+
+    pub(super) fn create_view(&self, name: &str, sql: String) -> TableSpec {
+        TableSpec::view(name, with_exact_decimals(&SqlQuery::new(self.dialect, sql).enclose(&self.session_hint, "")).encode())
+    }
+
+    fn clauses(&self, group: ClauseGroup) -> &[ResolvedClause] {
+        self.groups.iter().find(|(other, _)| *other == group).map(|(_, clauses)| clauses.as_slice()).unwrap_or_default()
+    }
+
+    pub(super) fn condition(&self) -> &str {
+        self.statement.condition.as_deref().unwrap_or("true")
+    }
+
+    /// Returns the FROM clause that joins some files of the target with the source, if there is one.
+    fn join_source(&self, files: &str, join: &str) -> String {
+        let source = self.statement.source.as_ref();
+        let join = source.map(|source| format!("{join} JOIN {} ON ({})", source.relation, self.condition()));
+        format!("{files} AS {} {}", self.statement.alias, join.unwrap_or_default())
+    }
+
+    /// Returns the query with one row for each file that has a changed or matched row. Its columns are the file's first
+    /// position, its numbers of updated and deleted rows, and the most matches and the most updates that one row has.
+    pub(super) fn find_files(&self) -> GeneratedQuery {
+        let select = |group: ClauseGroup, join: &str, filter: &str| {
+            let effect = choose_clause(self.clauses(group), |_, clause| if clause.is_delete { DELETED } else { UPDATED });
+            let from = self.join_source(CANDIDATE_FILES, join);
+            format!("SELECT {POSITION}, {effect} AS effect_on_row FROM {from} WHERE {filter}")
+        };
+        let mut selects = Vec::new();
+        let mut rows = format!("SELECT {POSITION}, effect_on_row AS effect, 1 AS matches, 1 AS changes FROM {EFFECTS_VIEW}");
+        if self.statement.source.is_some() {
+            // Files are pruned by WHERE, not by ON.
+            selects.push(select(ClauseGroup::Matched, "INNER", &format!("({})", self.condition())));
+            rows = format!(
+                "SELECT {POSITION}, max(effect_on_row) AS effect, count(*) AS matches, count(nullif(effect_on_row, 0)) AS changes \
+                 FROM {EFFECTS_VIEW} GROUP BY 1"
+            );
+        }
+        if !self.statement.target_only.is_empty() {
+            selects.push(select(ClauseGroup::TargetOnly, "LEFT ANTI", &any_condition(self.clauses(ClauseGroup::TargetOnly))));
+        }
+
+        let candidates = TableSpec {
+            name: CANDIDATE_FILES.to_owned(),
+            file_selection: Some(FileSelection::PrunedWithout(self.excluded_files.clone())),
+            row_position: Some(POSITION.to_owned()),
+            ..self.target.clone()
+        };
+        let sql = format!(
+            "SELECT {POSITION} - {POSITION} % {} AS first_position, count(CASE effect WHEN {UPDATED} THEN 1 END) AS updated, \
+             count(CASE effect WHEN {DELETED} THEN 1 END) AS deleted, max(matches) AS most_matches, \
+             max(CASE effect WHEN {UPDATED} THEN changes ELSE 0 END) AS most_updates FROM ({rows}) AS target_rows GROUP BY 1",
+            first_position(1)
+        );
+        GeneratedQuery { tables: vec![candidates, self.create_view(EFFECTS_VIEW, selects.join(" UNION ALL "))], sql }
+    }
+
+    /// Returns the query of the rows that replace those of the changed files.
+    pub(super) fn rewrite(&self, files: &AffectedFiles) -> GeneratedQuery {
+        let mut tables = Vec::new();
+        if !matches!(self.groups.as_slice(), [(ClauseGroup::SourceOnly, _)]) {
+            tables.push(self.select_files(CHANGED_FILES, &files.changed));
+        }
+        if !self.statement.source_only.is_empty() {
+            tables.push(self.select_files(MATCHED_FILES, &files.matched));
+        }
+        let mut selects = Vec::new();
+        for (group, clauses) in &self.groups {
+            tables.push(self.create_view(group.view_name(), self.compute_values(*group, clauses, files)));
+            selects.push(self.apply_values(*group, clauses));
+        }
+        let sql = if selects.is_empty() { format!("SELECT * FROM {CHANGED_FILES}") } else { selects.join(" UNION ALL ") };
+        GeneratedQuery { tables, sql }
+    }
+
+    /// Returns the SQL of a group's rows, with their old values, their clause and its new values.
+    fn compute_values(&self, group: ClauseGroup, clauses: &[ResolvedClause], files: &AffectedFiles) -> String {
+        let alias = &self.statement.alias;
+        let on = self.condition();
+        let mut chosen = choose_clause(clauses, |number, _| number);
+        let from = match (group, &self.statement.source) {
+            (ClauseGroup::SourceOnly, Some(source)) => {
+                format!("{} LEFT ANTI JOIN {MATCHED_FILES} AS {alias} ON ({on})", mark_rows(source))
+            }
+            (ClauseGroup::Matched, _) if clauses.is_empty() => self.join_source(CHANGED_FILES, "LEFT SEMI"),
+            (ClauseGroup::Matched, Some(source)) => {
+                // This group also copies the rows without a match, unless they have clauses of their own.
+                let target = match self.statement.target_only.is_empty() {
+                    true => CHANGED_FILES.to_owned(),
+                    false => format!("(SELECT {alias}.* FROM {})", self.join_source(CHANGED_FILES, "LEFT SEMI")),
+                };
+                // A second match to which no clause applies must not duplicate the row.
+                let filter = if files.has_repeated_matches { format!("AND ({})", any_condition(clauses)) } else { String::new() };
+                chosen = format!("CASE WHEN {IS_MATCH} THEN {chosen} ELSE 0 END");
+                let marked = mark_rows(source);
+                format!("{target} AS {alias} LEFT JOIN {marked} ON ({on}) {filter}")
+            }
+            _ => self.join_source(CHANGED_FILES, "LEFT ANTI"),
+        };
+
+        let mut items = vec![format!("{chosen} AS {CLAUSE}")];
+        // Beside a plain column, the planner rejects every aggregate in a clause.
+        items.push(if group == ClauseGroup::SourceOnly { IS_MATCH.to_owned() } else { format!("{alias}.*") });
+        for (number, clause) in (1..).zip(clauses) {
+            items.extend(clause.assignments.iter().map(|ColumnAssignment { value, name, copied_type, .. }| {
+                match copied_type.is_some() {
+                    true => format!("{value} AS {name}"),
+                    false => format!("CASE WHEN {chosen} = {number} THEN ({value}) END AS {name}"),
+                }
+            }));
+        }
+        format!("SELECT {} FROM {from}", items.join(", "))
+    }
+
+    /// Returns the SQL of the rows that remain of a group. Only new values are converted, never copied ones.
+    fn apply_values(&self, group: ClauseGroup, clauses: &[ResolvedClause]) -> String {
+        let assignments: Vec<Vec<_>> = clauses.iter().map(|clause| clause.assignments.iter().collect()).collect();
+        let select_column = |(index, column): (usize, &FieldRef)| {
+            let name = quote_identifier(column.name());
+            let old = match group != ClauseGroup::SourceOnly && index < self.old_columns.len() {
+                true if column.data_type().is_nested() => cast(&name, column.data_type()),
+                true => name.clone(),
+                false => cast("NULL", column.data_type()),
+            };
+            let values = assignments.iter().map(|assignments| assign(column, &old, assignments, 0));
+            let cases: String =
+                (1..).zip(values).filter_map(|(number, value)| Some(format!("WHEN {number} THEN {} ", value?))).collect();
+            if cases.is_empty() { format!("{old} AS {name}") } else { format!("CASE {CLAUSE} {cases}ELSE {old} END AS {name}") }
+        };
+        let items: Vec<String> = self.columns.iter().enumerate().map(select_column).collect();
+
+        let deletes = (1..).zip(clauses).filter(|(_, clause)| clause.is_delete).map(|(number, _)| number);
+        let dropped = deletes.chain((group == ClauseGroup::SourceOnly).then_some(0));
+        let tests: Vec<String> = dropped.map(|number: usize| format!("{CLAUSE} <> {number}")).collect();
+        let filter = if tests.is_empty() { String::new() } else { format!("WHERE {}", tests.join(" AND ")) };
+        format!("SELECT {} FROM {} {filter}", items.join(", "), group.view_name())
+    }
+}
+
+/// Returns the SQL of the source with the additional column [`IS_MATCH`].
+fn mark_rows(source: &MergeSource) -> String {
+    format!("(SELECT *, true AS {IS_MATCH} FROM {}) AS {}", source.relation, source.alias)
+}
+
+/// Returns the SQL of the `result` for the first clause that applies to a row, or of 0.
+fn choose_clause(clauses: &[ResolvedClause], result: impl Fn(usize, &ResolvedClause) -> usize) -> String {
+    let mut cases = String::new();
+    let mut otherwise = 0;
+    for (number, clause) in (1..).zip(clauses) {
+        match &clause.condition {
+            Some(condition) => cases += &format!("WHEN ({condition}) THEN {} ", result(number, clause)),
+            None => otherwise = result(number, clause),
+        }
+    }
+    if cases.is_empty() { otherwise.to_string() } else { format!("CASE {cases}ELSE {otherwise} END") }
+}
+
+fn any_condition(clauses: &[ResolvedClause]) -> String {
+    let conditions: Option<Vec<&str>> = clauses.iter().map(|clause| clause.condition.as_deref()).collect();
+    conditions.map_or_else(|| "true".to_owned(), |conditions| format!("({})", conditions.join(") OR (")))
+}

@@ -1,0 +1,70 @@
+//! Database queries: a table's name or SQL, with the values of its parameters kept apart from the text.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_errors::JobError;
+use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_table_spec::{JobParam, SqlQuery, TableSpec};
+
+/// The rows to select from a database.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DatabaseQuery {
+    /// All rows of the table with this dotted name.
+    Table(String),
+    /// One statement, split at its placeholders.
+    Sql {
+        /// The value of each placeholder, with the text that precedes it.
+        parts: Vec<(String, JobParam)>,
+        /// The text after the last placeholder.
+        rest: String,
+    },
+}
+
+/// Returns whether a table's rows come from a database, and not from files or a catalog.
+pub fn is_database_table(stores: &StoreRegistry, table: &TableSpec) -> bool {
+    table.connection.as_ref().is_some_and(|name| !stores.connection(name).is_ok_and(|connection| connection.is_catalog()))
+}
+
+impl DatabaseQuery {
+    /// Returns the query of a database table.
+    pub(super) fn new(table: &TableSpec, params: &BTreeMap<String, JobParam>, now_ns: i64) -> Result<Self, JobError> {
+        let job_path = format!("tables.{}", table.name);
+        if table.version.is_some() || table.as_of.is_some() {
+            let error = JobError::at(job_path, "a database table has no versions");
+            return Err(error.hint("filter by time in `query`, or retain the rows of a model with `keep: true`"));
+        }
+        let text = match (&table.table, &table.query) {
+            (Some(name), None) => return Ok(Self::Table(name.clone())),
+            (None, Some(text)) => text,
+            _ => return Err(JobError::at(job_path, "`connection` requires exactly one of `table` and `query`")),
+        };
+
+        let query = SqlQuery::plain(text.as_str());
+        let tokens = SqlTokens::new(&query);
+        let token_count = (0..tokens.count()).rfind(|index| !tokens.matches(*index, ";")).map_or(0, |last| last + 1);
+        let now = JobParam::Timestamp(chrono::DateTime::from_timestamp_nanos(now_ns).to_rfc3339());
+        let invalid = |message: String| JobError::at(format!("{job_path}.query"), message);
+        let mut parts = Vec::new();
+        let mut start = 0;
+        for index in 0..token_count {
+            if tokens.matches(index, ";") {
+                return Err(invalid("the query has more than one statement".to_owned()).hint("write one SELECT"));
+            }
+            // A name such as `v$session` has no parameter.
+            let continues_name =
+                text[..tokens.bytes(index..index + 1).start].ends_with(|c: char| c.is_alphanumeric() || c == '_');
+            if tokens.kind(index) == Some(TokenKind::Parameter) && !continues_name {
+                let name = tokens.value(index);
+                let value = params.get(&name).or((name == "now").then_some(&now));
+                let value = value.ok_or_else(|| invalid(format!("`${name}` is not a declared parameter")))?;
+                let bytes = tokens.bytes(index..index + 1);
+                parts.push((text[start..bytes.start].to_owned(), value.clone()));
+                start = bytes.end;
+            }
+        }
+        Ok(Self::Sql { parts, rest: text[start..tokens.bytes(0..token_count).end].to_owned() })
+    }
+}

@@ -1,0 +1,252 @@
+//! Commits that write no data file: changes of table properties, `RESTORE`, and the start of `VACUUM`.
+//!
+//! Each is derived from the table's latest version at every attempt, and has the transaction of its run, so it happens once.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use chrono::Utc;
+use delta_kernel::table_features::TableFeature;
+use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde_json::{Value, json};
+use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_errors::JobError;
+use sheaf_table_spec::AppTransaction;
+use sheaf_table_spec::table_version::{VersionSelector, unavailable_version};
+
+use super::commit::{DeltaWriteOptions, PendingCommit, describe_existing_file, metadata_actions};
+use super::conflicts::conflict_error;
+use super::engine::KernelEngine;
+use super::features::{check_protocol, check_writable};
+use super::layout::DeltaLayout;
+use super::log::{DeltaDataFile, WRITER_TAG};
+use super::properties::{PropertyChanges, normalize};
+use super::replay_cache::active_files;
+use super::vacuum::{delete_files, find_last_uses, list_expired_files};
+use super::versions::{load_snapshot, locate_objects};
+use super::write::{NextVersion, WriteError, commit_version, committed_rows, require_table};
+
+/// Later writer versions keep state in the metadata that must not go back, such as the highest column ID.
+const MAX_REVERSIBLE_WRITER_VERSION: i32 = 4;
+const CONCURRENT_LOOKUPS: usize = 32;
+
+/// The application whose transaction version is the *vacuum horizon*: the time of the latest tombstone whose file may be deleted.
+const VACUUM_APP_ID: &str = "sheaf-vacuum";
+
+/// Returns the properties of the table in a directory.
+pub async fn read_properties(stores: &StoreRegistry, table_dir: &str) -> Result<BTreeMap<String, String>, DataError> {
+    let snapshot = load_snapshot(stores, table_dir, VersionSelector::Latest, "").await?;
+    Ok(snapshot.table_configuration().metadata().configuration().clone().into_iter().collect())
+}
+
+/// Sets or removes properties.
+pub async fn change_properties(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    options: DeltaWriteOptions,
+    changes: &PropertyChanges,
+) -> Result<(), DataError> {
+    let changes = normalize(changes)?;
+    commit_version(stores, table_dir, move |table, engine| {
+        let snapshot = require_table(table)?;
+        if committed_rows(Some(snapshot.as_ref()), engine, &options.run)?.is_some() {
+            return Ok(None);
+        }
+        check_protocol(&snapshot)?;
+
+        let mut metadata = serde_json::to_value(snapshot.table_configuration().metadata()).map_err(KernelError::from)?;
+        if let Some(Value::Object(properties)) = metadata.get_mut("configuration") {
+            properties.retain(|key, _| !changes.contains_key(key));
+        }
+        let values: BTreeMap<String, String> =
+            changes.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect();
+        let (operation, listed) = match values.is_empty() {
+            true => ("UNSET TBLPROPERTIES", json!(changes.keys().collect::<Vec<_>>())),
+            false => ("SET TBLPROPERTIES", json!(values)),
+        };
+        let mut actions = start_commit(&snapshot, engine, options, &[], operation, json!({"properties": listed.to_string()}))?;
+        actions.extend(metadata_actions(&snapshot, metadata, &values)?);
+        Ok(Some(NextVersion::after(&snapshot, actions)))
+    })
+    .await
+}
+
+/// Deletes the expired files. It first commits its horizon, so that the log orders it with every `RESTORE`: an earlier one
+/// keeps its files, and a later one is rejected.
+pub async fn vacuum_table(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    options: DeltaWriteOptions,
+    retention: Option<Duration>,
+    may_be_short: bool,
+) -> Result<(), DataError> {
+    let mut files = list_expired_files(stores, table_dir, retention, may_be_short).await?;
+    let horizon = files.iter().filter_map(|file| file.removed_ms).max();
+    if let Some(horizon_ms) = horizon {
+        commit_horizon(stores, table_dir, options, horizon_ms).await?;
+        // Some files may have been restored before that commit.
+        files = list_expired_files(stores, table_dir, retention, may_be_short).await?;
+        files.retain(|file| file.removed_ms.is_none_or(|time_ms| time_ms <= horizon_ms));
+    }
+    let locations: Vec<String> = files.into_iter().map(|file| file.location).collect();
+    delete_files(stores, locations).await
+}
+
+async fn commit_horizon(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    mut options: DeltaWriteOptions,
+    horizon_ms: i64,
+) -> Result<(), DataError> {
+    options.options.transaction = Some(AppTransaction { app_id: VACUUM_APP_ID.to_owned(), version: horizon_ms });
+    commit_version(stores, table_dir, move |table, engine| {
+        let snapshot = require_table(table)?;
+        if snapshot.get_app_id_version(VACUUM_APP_ID, engine)?.is_some_and(|time_ms| time_ms >= horizon_ms) {
+            return Ok(None);
+        }
+        check_protocol(&snapshot)?;
+        let actions = start_commit(&snapshot, engine, options, &[], "VACUUM START", json!({}))?;
+        Ok(Some(NextVersion::after(&snapshot, actions)))
+    })
+    .await
+}
+
+/// Commits a version with the files and the metadata of an earlier one.
+pub async fn restore(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    options: DeltaWriteOptions,
+    version: VersionSelector<'_>,
+) -> Result<(), DataError> {
+    let earlier = load_snapshot(stores, table_dir, version, "").await?;
+    let root = stores.canonical(table_dir)?;
+    let log_stores = stores.clone();
+    commit_version(stores, table_dir, move |table, engine| {
+        let current = require_table(table)?;
+        if committed_rows(Some(current.as_ref()), engine, &options.run)?.is_some() {
+            return Ok(None);
+        }
+        check_restorable(&current, &earlier)?;
+        let actions = restore_actions(&log_stores, &root, engine, options, &current, &earlier)?;
+        Ok(Some(NextVersion::after(&current, actions)))
+    })
+    .await
+}
+
+fn check_restorable(current: &Snapshot, earlier: &Snapshot) -> Result<(), JobError> {
+    check_writable(current)?;
+    let table = current.table_configuration();
+    let metadata = earlier.table_configuration().metadata();
+    if metadata.id() != table.metadata().id() {
+        return Err(conflict_error("the table was replaced"));
+    }
+    if table.is_feature_enabled(&TableFeature::AppendOnly) {
+        let error = JobError::at("", "this Delta table uses the feature `appendOnly`, so it cannot be restored");
+        return Err(error.hint("turn the feature off"));
+    }
+    let version = table.protocol().min_writer_version();
+    if metadata != table.metadata() && version > MAX_REVERSIBLE_WRITER_VERSION {
+        let message = format!("restoring other columns or properties is not supported for a table of writer version {version}");
+        return Err(JobError::at("", message).hint("overwrite the table with the rows of that version"));
+    }
+    Ok(())
+}
+
+/// This function blocks.
+fn restore_actions(
+    stores: &StoreRegistry,
+    root: &str,
+    engine: &KernelEngine,
+    options: DeltaWriteOptions,
+    current: &SnapshotRef,
+    earlier: &SnapshotRef,
+) -> Result<Vec<Value>, WriteError> {
+    let identify = |file: &DeltaDataFile| (file.path.clone(), file.vector_descriptor().map(Value::to_string));
+    let mut removed = active_files(stores, current, engine)?;
+    let mut restored = active_files(stores, earlier, engine)?;
+    let present: HashSet<_> = removed.iter().map(identify).collect();
+    let wanted: HashSet<_> = restored.iter().map(identify).collect();
+    removed.retain(|file| !wanted.contains(&identify(file)));
+    restored.retain(|file| !present.contains(&identify(file)));
+    engine.runtime.block_on(check_files_exist(stores, earlier, &restored))?;
+    if let Some(location) = find_vacuumed_file(stores, root, engine, current, &restored)? {
+        let cause = format!("VACUUM has begun to delete {location}");
+        return Err(unavailable_version("", earlier.version() as i64, &cause).into());
+    }
+
+    let mut actions =
+        start_commit(current, engine, options, &removed, "RESTORE", json!({"version": earlier.version().to_string()}))?;
+    actions[0]["commitInfo"]["operationMetrics"] =
+        json!({"numRestoredFiles": restored.len().to_string(), "numRemovedFiles": removed.len().to_string()});
+    let metadata = serde_json::to_value(earlier.table_configuration().metadata()).map_err(KernelError::from)?;
+    actions.extend(metadata_actions(current, metadata, &BTreeMap::new())?);
+
+    let partition_columns = DeltaLayout::from_snapshot(earlier).physical_partition_columns();
+    for file in restored {
+        let mut add = describe_existing_file(&file, &partition_columns);
+        add["modificationTime"] = json!(Utc::now().timestamp_millis());
+        add["dataChange"] = json!(true);
+        add["stats"] = json!(file.statistics);
+        if let Some(writer) = file.writer {
+            add["tags"] = json!({WRITER_TAG: writer});
+        }
+        actions.push(json!({"add": add}));
+    }
+    Ok(actions)
+}
+
+/// Returns the location of a file that was removed at or before the vacuum horizon. This function blocks.
+fn find_vacuumed_file(
+    stores: &StoreRegistry,
+    root: &str,
+    engine: &KernelEngine,
+    current: &SnapshotRef,
+    files: &[DeltaDataFile],
+) -> Result<Option<String>, WriteError> {
+    let Some(horizon_ms) = current.get_app_id_version(VACUUM_APP_ID, engine)? else { return Ok(None) };
+    let entries = engine.runtime.block_on(stores.list_entries(root))?;
+    let last_uses = find_last_uses(stores, root, current, engine, &entries)?;
+
+    let directory = format!("{root}/");
+    for file in files {
+        for location in locate_objects(current.table_root(), &file.path, file.vector_descriptor())? {
+            let location = stores.canonical(&location)?;
+            if location.starts_with(&directory) && last_uses.get(&location).is_none_or(|time_ms| *time_ms <= horizon_ms) {
+                return Ok(Some(location));
+            }
+        }
+    }
+    Ok(None)
+}
+
+async fn check_files_exist(stores: &StoreRegistry, snapshot: &Snapshot, files: &[DeltaDataFile]) -> Result<(), DataError> {
+    let mut locations = Vec::new();
+    for file in files {
+        locations.extend(locate_objects(snapshot.table_root(), &file.path, file.vector_descriptor())?);
+    }
+    let check = |location: String| async move {
+        match stores.size(&location).await? {
+            Some(_) => Ok(()),
+            None => Err(DataError::from(unavailable_version("", snapshot.version() as i64, &format!("{location} was deleted")))),
+        }
+    };
+    futures::stream::iter(locations).map(Ok).try_for_each_concurrent(CONCURRENT_LOOKUPS, check).await
+}
+
+/// Returns the actions of a commit that adds no file. The first is its entry in the history.
+fn start_commit(
+    snapshot: &Snapshot,
+    engine: &KernelEngine,
+    options: DeltaWriteOptions,
+    removed: &[DeltaDataFile],
+    operation: &str,
+    parameters: Value,
+) -> KernelResult<Vec<Value>> {
+    let pending = PendingCommit { options, layout: DeltaLayout::from_snapshot(snapshot), files: Vec::new() };
+    let mut actions = pending.update_actions(snapshot, engine, removed)?;
+    actions[0]["commitInfo"]["operation"] = json!(operation);
+    actions[0]["commitInfo"]["operationParameters"] = parameters;
+    Ok(actions)
+}

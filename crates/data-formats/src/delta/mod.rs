@@ -1,0 +1,80 @@
+//! Delta Lake tables. The Delta kernel replays the log and writes checkpoints; Sheaf reads and writes the data files
+//! and the commits.
+//!
+//! Reading: `versions` describes a version as a snapshot, `log` lists its files, and `skipping` has their statistics.
+//! Writing: [`write`] checks the table and commits, and `layout` converts the rows. [`maintenance`] commits without rows.
+
+mod cast;
+mod checkpoint;
+pub mod commit;
+mod conflicts;
+mod engine;
+mod evolution;
+mod features;
+pub mod history;
+mod layout;
+pub mod local_times;
+mod log;
+pub mod maintenance;
+pub mod properties;
+mod replay_cache;
+mod skipping;
+mod statistics;
+pub mod vacuum;
+mod versions;
+pub mod write;
+
+use delta_kernel::KernelError;
+use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::stores::{StoreRegistry, bucket_root, canonical_location};
+use tokio::runtime::Handle;
+use url::{Position, Url};
+
+use engine::KernelEngine;
+pub use layout::DeltaLayout;
+pub use log::DeltaDataFile;
+pub use statistics::{FileDescription, NanColumns};
+pub use versions::read_snapshot;
+pub(crate) use versions::{read_deletion_vector, resolve_version, table_url};
+
+/// Returns a Delta kernel engine for the table's store, and the URL of the table.
+fn open_table(stores: &StoreRegistry, table_dir: &str) -> Result<(KernelEngine, Url), DataError> {
+    let (store, path) = stores.resolve(table_dir)?;
+    let root = bucket_root(table_dir).map_or_else(|| "file:///".to_owned(), |root| format!("{root}/"));
+    let root = Url::parse(&root).map_err(|e| DataError::internal(table_dir, e))?;
+    let table = engine::object_url(&root, &format!("{path}/")).map_err(|e| DataError::internal(table_dir, e))?;
+    Ok((KernelEngine { store, root, runtime: Handle::current() }, table))
+}
+
+/// Returns the store's error if that is the cause. Otherwise returns the input error "not `phrase` a Delta table", for a
+/// phrase such as "readable as".
+fn table_error(table_dir: &str, phrase: &str, error: KernelError) -> DataError {
+    let message = format!("not {phrase} a Delta table: {}", error_text(&error));
+    match error {
+        KernelError::Backtraced { source, .. } => table_error(table_dir, phrase, *source),
+        KernelError::GenericError { source } => match source.downcast::<object_store::Error>() {
+            Ok(source) => DataError::store("read", table_dir, *source),
+            Err(_) => DataError::input(table_dir, message),
+        },
+        _ => DataError::input(table_dir, message),
+    }
+}
+
+/// Returns the whole message of a kernel error on one line.
+fn error_text(error: &KernelError) -> String {
+    error.without_backtrace().to_string().lines().map(str::trim).collect::<Vec<_>>().join(" ")
+}
+
+/// Converts a URL from the Delta log to a location that [`StoreRegistry`] can resolve.
+pub(crate) fn url_to_location(url: &Url) -> Result<String, DataError> {
+    let path = object_store::path::Path::from_url_path(url.path()).map_err(|e| DataError::internal(url.as_str(), e))?;
+    let origin = &url[..Position::BeforePath];
+    match url.scheme() {
+        "file" => Ok(canonical_location("/", &path)),
+        _ if bucket_root(origin).is_some() => Ok(canonical_location(origin, &path)),
+        scheme => Err(DataError::input(
+            url.as_str(),
+            format!("the Delta table refers to files with the unsupported URL scheme `{scheme}://`"),
+        )),
+    }
+}

@@ -1,0 +1,183 @@
+//! `VACUUM`: deletes the files that no version within the retention period needs.
+//!
+//! A file expires when its last tombstone (`remove` action) is older than that period. Checkpoints drop old tombstones, so
+//! all commits are read too. A file that the log does not mention may belong to a running write, or to nobody who writes this
+//! table. It expires only if it has the name and the place of a data file, and never within [`DEFAULT_RETENTION`].
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Duration;
+
+use chrono::Utc;
+use delta_kernel::actions::{REMOVE_NAME, get_commit_schema};
+use delta_kernel::engine::arrow_data::ArrowEngineData;
+use delta_kernel::{Snapshot, SnapshotRef};
+use futures::{StreamExt as _, TryStreamExt as _};
+use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::stores::{ObjectEntry, StoreRegistry};
+use sheaf_errors::JobError;
+
+use super::conflicts::{LogAction, read_commit};
+use super::engine::KernelEngine;
+use super::features::check_protocol;
+use super::log::decode_rows;
+use super::properties::{FILE_RETENTION, parse_interval};
+use super::replay_cache::active_files;
+use super::versions::locate_objects;
+use super::write::{WriteError, require_table, with_table};
+
+/// The prefix of the subdirectory of the table to which an attempt of a job writes its files.
+pub const RUN_PREFIX: &str = "run-";
+
+/// A file in an attempt's directory that proves that no version of the table refers to the directory. The log alone
+/// cannot prove that, because its transactions may expire.
+pub const UNCOMMITTED: &str = "_uncommitted";
+
+const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+const CONCURRENT_READS: usize = 16;
+
+/// A file that `VACUUM` may delete.
+#[derive(Debug)]
+pub struct ExpiredFile {
+    /// The canonical location.
+    pub location: String,
+    /// The time of its last tombstone, if the log mentions it.
+    pub(super) removed_ms: Option<i64>,
+}
+
+/// Returns the expired files. A `retention` below the table's own is an error, unless it `may_be_short`.
+pub async fn list_expired_files(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    retention: Option<Duration>,
+    may_be_short: bool,
+) -> Result<Vec<ExpiredFile>, DataError> {
+    let root = stores.canonical(table_dir)?;
+    let now_ms = Utc::now().timestamp_millis();
+    // The log is read second, so that it has every commit that was complete during the listing.
+    let entries = stores.list_entries(&root).await?;
+    let log_stores = stores.clone();
+    with_table(stores, table_dir, move |table, engine| {
+        let snapshot = require_table(table)?;
+        check_protocol(&snapshot)?;
+        let retention = choose_retention(&snapshot, retention, may_be_short)?;
+        let last_uses = find_last_uses(&log_stores, &root, &snapshot, engine, &entries)?;
+        let is_older = |time_ms: i64, age: Duration| {
+            u128::try_from(now_ms.saturating_sub(time_ms)).is_ok_and(|millis| millis >= age.as_millis())
+        };
+        let reserved: HashSet<&str> = entries.iter().filter_map(|entry| find_reserved_directory(&entry.name)).collect();
+
+        let mut expired = Vec::new();
+        for ObjectEntry { name, modified_ms, .. } in &entries {
+            let location = format!("{root}/{name}");
+            let removed_ms = last_uses.get(&location).copied();
+            let is_expired = match removed_ms {
+                Some(time_ms) => is_older(time_ms, retention),
+                None => is_data_file(name) && is_older(*modified_ms, retention.max(DEFAULT_RETENTION)),
+            };
+            let is_reserved =
+                name.starts_with("_delta_log/") || name.match_indices('/').any(|(end, _)| reserved.contains(&name[..end]));
+            // Deleting a link would delete its target.
+            if is_expired && !is_reserved && log_stores.canonical(&location).is_ok_and(|target| target == location) {
+                expired.push(ExpiredFile { location, removed_ms });
+            }
+        }
+        Ok(expired)
+    })
+    .await
+}
+
+/// Deletes the result of [`list_expired_files`], and the local directories of the runs that have no other files.
+pub(super) async fn delete_files(stores: &StoreRegistry, files: Vec<String>) -> Result<(), DataError> {
+    stores.delete_all(files.clone()).await?;
+    let parents: BTreeSet<&str> = files.iter().filter_map(|file| Some(file.rsplit_once('/')?.0)).collect();
+    for parent in parents {
+        if parent.rsplit_once('/').is_some_and(|(_, name)| name.starts_with(RUN_PREFIX))
+            && let Ok(directory) = stores.resolve_local_path(parent)
+            && let Err(error) = std::fs::remove_dir(directory)
+        {
+            tracing::debug!(directory = parent, %error, "the directory of a run remains");
+        }
+    }
+    Ok(())
+}
+
+fn choose_retention(snapshot: &Snapshot, requested: Option<Duration>, may_be_short: bool) -> Result<Duration, JobError> {
+    let own = match snapshot.table_configuration().metadata().configuration().get(FILE_RETENTION) {
+        None => DEFAULT_RETENTION,
+        Some(text) => parse_interval(text).map(|(_, duration)| duration).ok_or_else(|| {
+            JobError::at("", format!("`{FILE_RETENTION}` is '{text}', which is not supported"))
+                .hint("set it to a number of hours or days")
+        })?,
+    };
+    let retention = requested.unwrap_or(own);
+    if retention < own && !may_be_short {
+        let hours = own.as_secs_f64() / 3600.0;
+        let message =
+            format!("the table retains files for {hours} hours, and a shorter period can break running queries and time travel");
+        return Err(JobError::at("", message).hint(format!(
+            "lower the table property `{FILE_RETENTION}`, or in PySpark set spark.databricks.delta.retentionDurationCheck.enabled \
+             to false"
+        )));
+    }
+    Ok(retention)
+}
+
+/// Returns the time until which the table needed each file that its log mentions, by canonical location. This function blocks.
+pub(super) fn find_last_uses(
+    stores: &StoreRegistry,
+    root: &str,
+    snapshot: &SnapshotRef,
+    engine: &KernelEngine,
+    entries: &[ObjectEntry],
+) -> Result<HashMap<String, i64>, WriteError> {
+    let mut last_uses: HashMap<String, i64> = HashMap::new();
+    let mut record = |path: &str, vector: Option<&serde_json::Value>, time_ms: i64| -> Result<(), DataError> {
+        for location in locate_objects(snapshot.table_root(), path, vector)? {
+            // A location that cannot be resolved is not deleted either.
+            let last_use = last_uses.entry(stores.canonical(&location).unwrap_or(location)).or_insert(time_ms);
+            *last_use = time_ms.max(*last_use);
+        }
+        Ok(())
+    };
+    for file in active_files(stores, snapshot, engine)? {
+        record(&file.path, file.vector_descriptor(), i64::MAX)?;
+    }
+
+    let mut record_tombstones = |actions: Vec<LogAction>, default_ms: i64| -> Result<(), DataError> {
+        for file in actions.into_iter().filter_map(|action| action.remove) {
+            record(&file.path, file.deletion_vector.as_ref(), file.deletion_timestamp.unwrap_or(default_ms))?;
+        }
+        Ok(())
+    };
+    for batch in snapshot.log_segment().read_actions(engine, get_commit_schema().project(&[REMOVE_NAME])?)? {
+        let rows = ArrowEngineData::try_from_engine_data(batch?.actions)?;
+        record_tombstones(decode_rows(rows.record_batch())?, 0)?;
+    }
+
+    let parse_commit = |entry: &ObjectEntry| -> Option<(u64, i64)> {
+        Some((entry.name.strip_prefix("_delta_log/")?.strip_suffix(".json")?.parse().ok()?, entry.modified_ms))
+    };
+    let read = |(version, time_ms): (u64, i64)| async move {
+        read_commit(stores, root, version).await.map(|actions| (actions, time_ms))
+    };
+    let mut commits = futures::stream::iter(entries.iter().filter_map(parse_commit)).map(read).buffered(CONCURRENT_READS);
+    while let Some((actions, time_ms)) = engine.runtime.block_on(commits.try_next())? {
+        record_tombstones(actions, time_ms)?;
+    }
+    Ok(last_uses)
+}
+
+/// Returns the directory that a file marks as another table or output, or as that of a job which may still commit.
+fn find_reserved_directory(name: &str) -> Option<&str> {
+    let marked = name.rsplit_once('/').filter(|(_, file)| [UNCOMMITTED, "_SUCCESS", "_sheaf.json"].contains(file));
+    name.split_once("/_delta_log/").or(marked).map(|(directory, _)| directory)
+}
+
+/// Returns whether a Delta writer would give a file this path within its table.
+fn is_data_file(name: &str) -> bool {
+    let mut parts = name.rsplit('/');
+    let file = parts.next().unwrap_or_default();
+    let is_data = (file.starts_with("part-") || name.starts_with("_change_data/")) && file.ends_with(".parquet");
+    (is_data || (file.starts_with("deletion_vector_") && file.ends_with(".bin")))
+        && parts.all(|directory| directory.contains('=') || directory.starts_with(RUN_PREFIX) || directory == "_change_data")
+}

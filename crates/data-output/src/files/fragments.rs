@@ -1,0 +1,212 @@
+//! Fragments: the temporary files to which a task writes the pieces of all its partitions.
+//!
+//! A fragment is named by the hash of its content, so no attempt of a task can change what another one has reported.
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::SchemaRef;
+use arrow::error::ArrowError;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::delta::DeltaLayout;
+use sheaf_data_storage::documents::join;
+use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::stores::StoreRegistry;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::layout::{FileLayout, PartitionValues};
+use super::microseconds;
+use super::partition_buffer::{PartitionBuffer, measure_rows};
+use super::piece::{Piece, ROW_GROUP_ROWS, encoding_error, row_group_bytes};
+
+/// The size from which a fragment is stored, and the next one begins.
+const FRAGMENT_BYTES: usize = 8 << 20;
+/// A piece is encoded at once if it has the rows or the bytes of a row group divided by this number.
+const MIN_ROW_GROUP_DIVISOR: usize = 32;
+/// The compression ratio that is assumed for any other piece. It is high, because the assembler can divide a file that
+/// turns out large, but cannot merge small ones.
+const ASSUMED_COMPRESSION: usize = 16;
+
+/// The location and the format of an output's fragments.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FragmentTarget {
+    /// A temporary directory that all workers can reach.
+    pub directory: String,
+    /// The layout of the final files.
+    pub layout: FileLayout,
+}
+
+/// The index of a stored fragment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FragmentIndex {
+    pub(super) name: String,
+    /// The number of rows.
+    pub rows: u64,
+    /// Whether a timestamp could not be converted to microseconds.
+    pub(super) needs_nanoseconds: bool,
+    /// The partition, the stored length and the expected final size of each piece. There may be a million in an output,
+    /// so their fields have no names.
+    pub(super) pieces: Vec<(PartitionValues, u64, u64)>,
+}
+
+impl FragmentIndex {
+    /// Returns the expected size of the rows in the final files. It depends only on the rows.
+    pub fn output_bytes(&self) -> u64 {
+        self.pieces.iter().map(|(_, _, bytes)| bytes).sum()
+    }
+}
+
+/// An output whose rows are all in fragments.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct EncodedOutput {
+    /// The layout of the final files.
+    pub layout: FileLayout,
+    /// The fragments, in the order of their rows.
+    pub fragments: Vec<FragmentIndex>,
+}
+
+impl EncodedOutput {
+    /// Returns the number of rows.
+    pub fn rows(&self) -> u64 {
+        self.fragments.iter().map(|fragment| fragment.rows).sum()
+    }
+}
+
+/// Writes the rows of one task as fragments. The same batches always give the same final files.
+pub struct FragmentWriter<'a> {
+    stores: &'a StoreRegistry,
+    target: &'a FragmentTarget,
+    schema: SchemaRef,
+    buffer: PartitionBuffer,
+    buffer_bytes: usize,
+    /// The index and the content of the fragment that is being written.
+    open_fragment: FragmentIndex,
+    content: Vec<u8>,
+    fragments: Vec<FragmentIndex>,
+}
+
+impl<'a> FragmentWriter<'a> {
+    /// Creates a writer that encodes its rows whenever it has `buffer_bytes` of them. That size affects the files.
+    pub fn new(stores: &'a StoreRegistry, target: &'a FragmentTarget, schema: SchemaRef, buffer_bytes: usize) -> Self {
+        Self {
+            stores,
+            target,
+            schema: target.layout.apply_file_types(schema),
+            buffer: PartitionBuffer::default(),
+            buffer_bytes,
+            open_fragment: FragmentIndex::default(),
+            content: Vec::new(),
+            fragments: Vec::new(),
+        }
+    }
+
+    /// Adds rows, without any columns after those of the schema. Returns whether they filled and flushed the buffer.
+    pub async fn push(&mut self, rows: &RecordBatch) -> Result<bool, DataError> {
+        self.buffer_rows(rows)?;
+        let is_full = self.buffer.bytes >= self.buffer_bytes;
+        if is_full {
+            self.flush().await?;
+        }
+        Ok(is_full)
+    }
+
+    fn buffer_rows(&mut self, rows: &RecordBatch) -> Result<(), DataError> {
+        let layout = &self.target.layout;
+        let columns =
+            rows.columns().iter().zip(self.schema.fields()).map(|(column, field)| cast_strict(column, field.data_type()));
+        let columns: Vec<ArrayRef> = columns.collect::<Result<_, _>>().map_err(encoding_error)?;
+        let mut rows = RecordBatch::try_new(SchemaRef::clone(&self.schema), columns).map_err(encoding_error)?;
+        if let Some(delta) = &layout.delta {
+            rows = delta.convert(&rows).map_err(|error| DataError::input("output", error.to_string()))?;
+        }
+
+        let mut partition_columns = Vec::new();
+        for name in layout.delta.as_ref().map_or_else(|| layout.partition_by.clone(), DeltaLayout::physical_partition_columns) {
+            let index = rows.schema_ref().index_of(&name).map_err(encoding_error)?;
+            // The files of a Delta table keep their partition columns, which readers allow and some tables require.
+            partition_columns.push(if layout.delta.is_some() { rows.column(index).clone() } else { rows.remove_column(index) });
+        }
+        self.buffer.push(rows, &partition_columns).map_err(encoding_error)
+    }
+
+    /// Turns the buffered rows into pieces, and releases their batches.
+    pub async fn flush(&mut self) -> Result<(), DataError> {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        if buffer.rows == 0 {
+            return Ok(());
+        }
+        let max_rows = (row_group_bytes(&self.schema) / (buffer.bytes / buffer.rows)).clamp(1, ROW_GROUP_ROWS);
+        while let Some((partition, positions)) = buffer.pop_partition() {
+            // The pieces of a partition have equal sizes, and may exceed the target rather than be half as large.
+            let piece_count = (positions.len() + max_rows / 2) / max_rows;
+            for positions in positions.chunks(positions.len().div_ceil(piece_count.max(1))) {
+                let batches = buffer.gather(positions).map_err(encoding_error)?;
+                let (piece, output_bytes) = self.create_piece(batches).map_err(encoding_error)?;
+                let length = piece.store(&mut self.content).map_err(encoding_error)?;
+                self.open_fragment.rows += piece.rows as u64;
+                self.open_fragment.pieces.push((partition.clone(), length, output_bytes as u64));
+                drop(piece);
+
+                if self.content.len() >= FRAGMENT_BYTES {
+                    self.store_fragment().await?;
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the rows as a piece, with their expected size in the final file.
+    fn create_piece(&mut self, mut batches: Vec<RecordBatch>) -> Result<(Piece, usize), ArrowError> {
+        let mut narrowed_columns = microseconds::find_nanosecond_columns(batches[0].schema_ref());
+        if !self.target.layout.narrows_timestamps
+            || !batches.iter().all(|rows| microseconds::is_lossless(rows, &narrowed_columns))
+        {
+            self.open_fragment.needs_nanoseconds = true;
+            narrowed_columns.clear();
+        }
+        if !narrowed_columns.is_empty() {
+            batches = batches.iter().map(|rows| microseconds::switch_unit(rows, &narrowed_columns)).collect::<Result<_, _>>()?;
+        }
+
+        let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
+        // An encoded piece cannot be divided between files.
+        let may_be_divided = self.target.layout.files.max_rows.is_some();
+        if may_be_divided || rows < ROW_GROUP_ROWS / MIN_ROW_GROUP_DIVISOR {
+            let bytes: usize = batches.iter().map(measure_rows).sum();
+            if may_be_divided || bytes < row_group_bytes(&self.schema) / MIN_ROW_GROUP_DIVISOR {
+                return Ok((Piece { narrowed_columns, ..Piece::defer(&batches)? }, bytes / ASSUMED_COMPRESSION));
+            }
+        }
+        let piece = Piece { narrowed_columns, ..Piece::encode(&batches, &self.target.layout)? };
+        let bytes = piece.content.len();
+        Ok((piece, bytes))
+    }
+
+    async fn store_fragment(&mut self) -> Result<(), DataError> {
+        let content = Bytes::from(std::mem::take(&mut self.content));
+        let name = format!("{:032x}", xxh3_128(&content));
+        let location = join(&self.target.directory, &name);
+        self.stores.put_atomic(&location, content).await?;
+        self.fragments.push(FragmentIndex { name, ..std::mem::take(&mut self.open_fragment) });
+        Ok(())
+    }
+
+    /// Returns the fragments of an output without rows or partitions: one file, from which readers get the columns.
+    pub async fn finish_empty(mut self) -> Result<Vec<FragmentIndex>, DataError> {
+        let rows = RecordBatch::new_empty(SchemaRef::clone(&self.schema));
+        let piece = Piece::encode(&[rows], &self.target.layout).map_err(encoding_error)?;
+        let length = piece.store(&mut self.content).map_err(encoding_error)?;
+        self.open_fragment.pieces.push((Vec::new(), length, 0));
+        self.finish().await
+    }
+
+    /// Stores the remaining rows, and returns the fragments in the order of their rows.
+    pub async fn finish(mut self) -> Result<Vec<FragmentIndex>, DataError> {
+        self.flush().await?;
+        if !self.content.is_empty() {
+            self.store_fragment().await?;
+        }
+        Ok(self.fragments)
+    }
+}

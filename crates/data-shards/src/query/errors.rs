@@ -1,0 +1,65 @@
+//! Classification of DataFusion errors as job, input or internal errors.
+
+use datafusion::common::DataFusionError;
+use sheaf_data_storage::error::{DataError, is_store_outage};
+use sheaf_errors::{JobError, format_error_chain};
+use sheaf_sql_planner::python::PythonQueryError;
+use sheaf_sql_planner::sql::{self, JOB_PATH};
+
+/// Message prefix of [`DataError::InputChanged`]. DataFusion and Ballista pass errors on as strings, so it is
+/// recognized by this prefix.
+pub const INPUT_CHANGED_PREFIX: &str = "input changed: ";
+
+/// Converts an error from planning or running a query to a [`DataError`].
+pub fn to_data_error(error: &DataFusionError) -> DataError {
+    if let Some(error) = PythonQueryError::find(error) {
+        return error.into();
+    }
+    if let Some(code) = sql::find_error_code(error) {
+        return DataError::Input { subject: "query".to_owned(), message: sql::message(error), code: Some(code) };
+    }
+    if is_store_outage(error) {
+        return DataError::Outage(format_error_chain(error));
+    }
+    let error_text = error.strip_backtrace();
+    if let Some((_, file)) = error_text.split_once(INPUT_CHANGED_PREFIX) {
+        return DataError::InputChanged { file: file.lines().next().unwrap_or(file).to_owned() };
+    }
+    let root = error.find_root();
+    if let DataFusionError::External(inner) = root
+        && let Some(job_error) = inner.downcast_ref::<JobError>()
+    {
+        return job_error.clone().into();
+    }
+    let message = sql::message(error);
+    match root {
+        DataFusionError::Plan(_)
+        | DataFusionError::NotImplemented(_)
+        | DataFusionError::SchemaError(..)
+        | DataFusionError::SQL(..) => JobError::at(JOB_PATH, message).into(),
+        DataFusionError::ResourcesExhausted(_) => {
+            DataError::input("query", format!("execution needs more memory than the limit allows: {message}"))
+        }
+        DataFusionError::ObjectStore(_) | DataFusionError::IoError(_) | DataFusionError::Internal(_) => {
+            DataError::internal("query", message)
+        }
+        _ => DataError::input("query", message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_classified_by_cause() {
+        let changed = DataFusionError::Execution("Failed to fetch: input changed: /a b.parquet\nmore".into());
+        assert!(matches!(to_data_error(&changed), DataError::InputChanged { file } if file == "/a b.parquet"));
+        let job = DataFusionError::External(Box::new(JobError::at("tables.t", "bad").hint("help")));
+        assert_eq!(to_data_error(&job.context("somewhere")).to_string(), "tables.t: bad\n  hint: help");
+        assert_eq!(to_data_error(&DataFusionError::Plan("Bad thing".into())).to_string(), "sql: bad thing");
+        let out_of_memory = to_data_error(&DataFusionError::ResourcesExhausted("no room".into()));
+        assert!(out_of_memory.to_string().contains("needs more memory than the limit allows: "), "{out_of_memory}");
+        assert!(!to_data_error(&DataFusionError::Execution("Divide by zero".into())).is_job_error());
+    }
+}

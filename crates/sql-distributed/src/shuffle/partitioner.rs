@@ -1,0 +1,162 @@
+//! Hash partitioning of batches, for shuffle files and for the exchange within a task.
+//!
+//! Input is buffered until each partition gets a batch of a useful size, and every row is then copied once. A row goes
+//! to the same partition as in DataFusion's `RepartitionExec`.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::common::hash_utils::create_hashes;
+use datafusion::execution::memory_pool::MemoryLimit;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
+use futures::TryStreamExt;
+use sheaf_data_formats::gather::{RowPosition, gather_rows};
+
+/// The size in bytes beyond which rows are not collected into one batch.
+pub(crate) const MAX_BATCH_BYTES: usize = 2 << 20;
+/// The most input that is buffered, outside the memory pool.
+const MAX_BUFFER_BYTES: usize = 32 << 20;
+
+/// Divides a stream among partitions, keeping the order of the rows within each.
+pub(crate) struct HashPartitioner {
+    /// The input, until it ends.
+    input: Option<SendableRecordBatchStream>,
+    keys: Vec<Arc<dyn PhysicalExpr>>,
+    batch_rows: usize,
+    buffer_bytes: usize,
+    batches: Vec<RecordBatch>,
+    hashes: Vec<u64>,
+    /// The buffered rows of each partition.
+    rows: Vec<Vec<RowPosition>>,
+    /// The partition that is returned next, and the number of its rows that have been returned.
+    position: (usize, usize),
+}
+
+impl HashPartitioner {
+    pub(crate) fn new(
+        input: SendableRecordBatchStream,
+        keys: &[Arc<dyn PhysicalExpr>],
+        partitions: usize,
+        context: &TaskContext,
+    ) -> Self {
+        let mut buffer_bytes = MAX_BUFFER_BYTES.min(partitions.saturating_mul(MAX_BATCH_BYTES));
+        if let MemoryLimit::Finite(bytes) = context.memory_pool().memory_limit() {
+            buffer_bytes = buffer_bytes.min(bytes / 4);
+        }
+        Self {
+            input: Some(input),
+            keys: keys.to_vec(),
+            batch_rows: context.session_config().batch_size(),
+            buffer_bytes,
+            batches: Vec::new(),
+            hashes: Vec::new(),
+            rows: vec![Vec::new(); partitions],
+            position: (0, 0),
+        }
+    }
+
+    /// Returns the next batch and its partition.
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<(usize, RecordBatch)>> {
+        if let ([_], Some(input)) = (self.rows.as_slice(), &mut self.input) {
+            let Some(batch) = input.try_next().await? else { return Ok(None) };
+            return Ok(Some((0, compact_batch(batch)?)));
+        }
+        loop {
+            let (partition, start) = self.position;
+            match self.rows.get(partition).map(|rows| rows.len() - start) {
+                Some(0) => self.position = (partition + 1, 0),
+                Some(remaining) => {
+                    let end = start + remaining / remaining.div_ceil(self.batch_rows);
+                    self.position = (partition, end);
+                    return Ok(Some((partition, compact_batch(gather_rows(&self.batches, &self.rows[partition][start..end])?)?)));
+                }
+                None if self.input.is_some() => self.refill().await?,
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Replaces the buffered rows by enough new ones to fill about half a batch for each partition.
+    async fn refill(&mut self) -> Result<()> {
+        self.batches.clear();
+        for rows in &mut self.rows {
+            rows.clear();
+            // Otherwise, each partition that once had a hot key would keep room for the whole buffer.
+            rows.shrink_to(2 * self.batch_rows);
+        }
+        self.position = (0, 0);
+
+        let mut rows = 0;
+        let mut bytes = 0;
+        while let Some(input) = &mut self.input
+            && 2 * rows < self.rows.len() * self.batch_rows
+            && bytes <= self.buffer_bytes
+        {
+            match input.try_next().await? {
+                Some(batch) if batch.num_rows() == 0 => {}
+                Some(batch) => {
+                    rows += batch.num_rows();
+                    bytes += count_batch_bytes(&batch)? + batch.num_rows() * size_of::<RowPosition>();
+                    self.push(batch)?;
+                }
+                None => self.input = None,
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, batch: RecordBatch) -> Result<()> {
+        let keys = self.keys.iter().map(|key| key.evaluate(&batch)?.into_array(batch.num_rows()));
+        let keys = keys.collect::<Result<Vec<ArrayRef>>>()?;
+        self.hashes.clear();
+        self.hashes.resize(batch.num_rows(), 0);
+        create_hashes(&keys, REPARTITION_RANDOM_STATE.random_state(), &mut self.hashes)?;
+
+        let partitions = self.rows.len() as u64;
+        let mask = partitions.is_power_of_two().then_some(partitions - 1);
+        for (row, hash) in self.hashes.iter().enumerate() {
+            let partition = mask.map_or_else(|| hash % partitions, |mask| hash & mask);
+            self.rows[partition as usize].push((self.batches.len() as u32, row as u32));
+        }
+        self.batches.push(batch);
+        Ok(())
+    }
+}
+
+fn compact_batch(batch: RecordBatch) -> Result<RecordBatch> {
+    let (schema, columns, rows) = batch.into_parts();
+    let columns = columns.into_iter().map(compact).collect::<Result<Vec<_>>>()?;
+    let options = RecordBatchOptions::new().with_row_count(Some(rows)).with_match_field_names(false);
+    Ok(RecordBatch::try_new_with_options(schema, columns, &options)?)
+}
+
+/// Drops the strings that no row of a view or dictionary array refers to.
+fn compact(array: ArrayRef) -> Result<ArrayRef> {
+    Ok(match array.data_type() {
+        DataType::Utf8View => Arc::new(array.as_string_view().gc()),
+        DataType::BinaryView => Arc::new(array.as_binary_view().gc()),
+        DataType::Dictionary(_, values)
+            if **values == DataType::Utf8 && array.as_any_dictionary().values().len() > array.len() =>
+        {
+            cast(cast(array.as_ref(), values)?.as_ref(), array.data_type())?
+        }
+        _ => array,
+    })
+}
+
+/// Returns the size of the rows of a batch, which may be a slice of much larger buffers.
+pub(crate) fn count_batch_bytes(batch: &RecordBatch) -> Result<usize> {
+    let mut bytes = 0;
+    for column in batch.columns() {
+        bytes += match column.data_type().primitive_width() {
+            Some(width) => width * column.len(),
+            None => column.to_data().get_slice_memory_size()?,
+        };
+    }
+    Ok(bytes)
+}

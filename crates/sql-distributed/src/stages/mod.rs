@@ -1,0 +1,172 @@
+//! Stage planning: cuts a physical plan at its shuffles, and prepares each stage to adapt to the measured size of its inputs.
+//!
+//! Ballista's planner is not used, because it changes join strategies by a fixed threshold and optimizes each stage again,
+//! without regard for the operators above.
+//!
+//! * `graph` collects the stages, and runs identical ones once.
+//! * `adaptive` rewrites a stage when its inputs have finished.
+//! * `bloom_filter`, `skew`, `build_side` and `range_sort` are those rewrites.
+
+mod adaptive;
+mod bloom_filter;
+mod build_side;
+mod graph;
+mod operators;
+mod range_sort;
+mod skew;
+
+use std::sync::Arc;
+
+use ballista_core::JobId;
+use ballista_core::execution_plans::{ShuffleWriter, UnresolvedShuffleExec};
+use ballista_scheduler::planner::DistributedPlanner;
+use ballista_scheduler::state::task_builder::restrict_plan_to_partitions;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Result, internal_err};
+use datafusion::physical_plan::Partitioning;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, PartitionMode};
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::union::UnionExec;
+use sheaf_sql_planner::physical::{QuerySettings, is_global_aggregate, with_inputs};
+use sheaf_sql_planner::traversal::TreeTraversal;
+
+use self::bloom_filter::PlannedFilter;
+use self::graph::{StageGraph, StageOutput};
+use self::operators::{PlanRef, count_partitions};
+use self::range_sort::GlobalSort;
+use crate::joins::is_probe_driven;
+
+/// Splits a plan into stages.
+pub(crate) struct StagePlanner;
+
+impl DistributedPlanner for StagePlanner {
+    fn plan_query_stages<'a>(
+        &'a mut self,
+        query_id: &'a JobId,
+        plan: PlanRef,
+        config: &ConfigOptions,
+    ) -> ballista_core::error::Result<Vec<Arc<dyn ShuffleWriter>>> {
+        let build_bytes = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
+        let partitions = config.execution.target_partitions;
+        let mut cutter = PlanCutter { graph: StageGraph::default(), filters: Vec::new(), partitions, build_bytes };
+        let last_stage = cutter.add_stage(&plan, StageOutput::Result)?;
+
+        for filter in cutter.filters {
+            filter.add_to(&mut cutter.graph, build_bytes)?;
+        }
+        Ok(cutter.graph.create_writers(last_stage, query_id)?)
+    }
+}
+
+struct PlanCutter {
+    graph: StageGraph,
+    /// The Bloom filters to add once it is known which stages are reused.
+    filters: Vec<PlannedFilter>,
+    partitions: usize,
+    build_bytes: usize,
+}
+
+impl PlanCutter {
+    /// Adds the stages that compute `plan`, and returns the last one.
+    fn add_stage(&mut self, plan: &PlanRef, output: StageOutput) -> Result<usize> {
+        let may_change_partitions = matches!(output, StageOutput::Shuffled(_) | StageOutput::Result);
+        if may_change_partitions
+            && self.partitions > 1
+            && let Some(sort) = GlobalSort::find(plan)?
+        {
+            let unsorted = self.add_stage(&sort.input, StageOutput::Partitions)?;
+            return sort.add_to(&mut self.graph, unsorted, self.partitions, output);
+        }
+
+        let plan = self.cut(plan)?;
+        let may_split = output != StageOutput::Partitions && skew::can_split(&plan);
+        let index = self.graph.add(plan, output)?;
+        let stage = &mut self.graph.stages[index];
+        if may_split {
+            stage.max_partitions = skew::MAX_GROWTH * count_partitions(&stage.plan);
+        }
+        let build_bytes = self.build_bytes;
+        stage.adapt(move |plan| {
+            let plan = if may_split { skew::split_hot_partitions(plan)? } else { plan };
+            build_side::choose_build_sides(plan, build_bytes)
+        });
+        Ok(index)
+    }
+
+    /// Returns the part of `node` that runs in the current stage, with readers in place of earlier stages.
+    fn cut(&mut self, node: &PlanRef) -> Result<PlanRef> {
+        if let Some(shuffle) = node.downcast_ref::<RepartitionExec>() {
+            let Partitioning::Hash(..) = shuffle.partitioning() else { return self.cut(shuffle.input()) };
+            let stage = self.add_stage(shuffle.input(), StageOutput::Shuffled(shuffle.partitioning().clone()))?;
+            return Ok(self.graph.read(stage));
+        }
+        if let Some(join) = node.downcast_ref::<HashJoinExec>() {
+            let sides = match join.partition_mode() {
+                PartitionMode::CollectLeft => self.cut_broadcast_join(join)?,
+                _ => self.cut_partitioned_join(join)?,
+            };
+            return with_inputs(Arc::clone(node), sides);
+        }
+        // Without a stage of its own, a median would be computed again by every task of the join.
+        if let Some(join) = node.downcast_ref::<CrossJoinExec>()
+            && is_global_aggregate(join.left())
+            && count_partitions(join.right()) > 1
+        {
+            let stage = self.add_stage(join.left(), StageOutput::Gathered)?;
+            let totals: PlanRef = Arc::new(CoalescePartitionsExec::new(self.graph.read(stage)));
+            return with_inputs(Arc::clone(node), vec![totals, self.cut(join.right())?]);
+        }
+
+        let cut = Arc::clone(node).map_children(|input| {
+            if node.is::<CoalescePartitionsExec>() || node.is::<SortPreservingMergeExec>() {
+                let stage = self.add_stage(&input, StageOutput::Gathered)?;
+                return Ok(Transformed::yes(self.graph.read(stage)));
+            }
+            let input = self.cut(&input)?;
+            if node.is::<UnionExec>() && !can_run_in_union(&input)? {
+                let stage = self.graph.add(input, StageOutput::Partitions)?;
+                return Ok(Transformed::yes(self.graph.read(stage)));
+            }
+            Ok(Transformed::yes(input))
+        });
+        Ok(cut?.data)
+    }
+
+    fn cut_broadcast_join(&mut self, join: &HashJoinExec) -> Result<Vec<PlanRef>> {
+        let gather = join.left().downcast_ref::<CoalescePartitionsExec>().filter(|_| join.left().fetch().is_none());
+        let build = self.add_stage(gather.map_or(join.left(), CoalescePartitionsExec::input), StageOutput::Gathered)?;
+        let probe = self.cut(join.right())?;
+        if !is_probe_driven(join) && count_partitions(&probe) > 1 {
+            return internal_err!("the build side of a {} join cannot be broadcast", join.join_type());
+        }
+        Ok(vec![self.graph.broadcast(build), probe])
+    }
+
+    fn cut_partitioned_join(&mut self, join: &HashJoinExec) -> Result<Vec<PlanRef>> {
+        let Some(source_side) = bloom_filter::choose_source_side(join)? else {
+            return Ok(vec![self.cut(join.left())?, self.cut(join.right())?]);
+        };
+        let mut stages = Vec::new();
+        for side in [join.left(), join.right()] {
+            stages.push(match side.downcast_ref::<RepartitionExec>() {
+                Some(shuffle) => self.add_stage(shuffle.input(), StageOutput::Shuffled(shuffle.partitioning().clone()))?,
+                // This side is already partitioned by the keys. It needs a stage of its own to run first.
+                None => self.add_stage(side, StageOutput::Partitions)?,
+            });
+        }
+        self.filters.push(PlannedFilter::new(join, source_side, &stages)?);
+        Ok(stages.into_iter().map(|stage| self.graph.read(stage)).collect())
+    }
+}
+
+/// Returns whether Ballista can leave a branch of a union out of the tasks that run the other branches.
+fn can_run_in_union(branch: &PlanRef) -> Result<bool> {
+    if branch.is::<UnresolvedShuffleExec>() {
+        return Ok(true);
+    }
+    let reads_stage = branch.exists(|node| Ok(node.is::<UnresolvedShuffleExec>()))?;
+    Ok(!reads_stage && restrict_plan_to_partitions(Arc::clone(branch), &[]).is_ok_and(|rest| count_partitions(&rest) == 0))
+}

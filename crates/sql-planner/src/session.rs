@@ -1,0 +1,123 @@
+//! Construction of DataFusion sessions.
+//!
+//! All sessions are built here. They use the configured object stores, the UTC time zone and Sheaf's functions, and
+//! they cannot write. A session plans queries; Sheaf's own readers read the data.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::common::{DataFusionError, Result as QueryResult};
+use datafusion::execution::SessionStateBuilder;
+use datafusion::execution::object_store::ObjectStoreRegistry;
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::optimizer::Optimizer;
+use datafusion::prelude::{SessionConfig, SessionContext};
+use object_store::ObjectStore;
+use sheaf_data_formats::{pinned, types};
+use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
+
+use crate::functions::catalog::{SqlFunctionInfo, describe_functions};
+use crate::functions::unsigned_arguments::UnsignedPositionPlanner;
+pub use crate::python::find_user_code;
+use crate::sql::bundles::{BundlePlanner, normalize_bundle, sort_key};
+use crate::{functions, optimizer, physical};
+
+/// Disables DataFusion's check that an aggregate's physical input schema matches the logical one. Expressions such as
+/// `x IS NOT FALSE` are never null, but physical plans report them as nullable.
+pub const SKIP_AGGREGATE_SCHEMA_CHECK: bool = true;
+
+/// Whether DataFusion moves field accesses towards the scans. It does so by copying the expression of the struct into
+/// each access, which would score a model or parse a JSON document once for every field.
+pub const PUSH_DOWN_FIELD_ACCESSES: bool = false;
+
+/// Creates a session in which `now()` is fixed at `now_ns` nanoseconds since the Unix epoch. Identifiers are
+/// case-sensitive.
+pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
+    let runtime =
+        RuntimeEnvBuilder::new().with_object_store_registry(Arc::new(ConfiguredStoreRegistry(stores.clone()))).build_arc();
+    let runtime = runtime.expect("building a runtime without disk or memory limits cannot fail");
+    let mut builder = SessionStateBuilder::new()
+        .with_config(config())
+        .with_runtime_env(runtime)
+        .with_default_features()
+        .with_table_factories(HashMap::new())
+        .with_file_formats(Vec::new())
+        .with_table_functions(HashMap::new())
+        .with_analyzer_rule(Arc::new(crate::sql::limits::InliningLimitRule))
+        .with_analyzer_rule(Arc::new(crate::relations::lowering::LowerToWindowsRule))
+        .with_optimizer_rules(optimizer::guard_rules(Optimizer::default().rules))
+        .with_physical_optimizer_rules(physical::rules())
+        .with_query_planner(Arc::new(BundlePlanner));
+    builder.expr_planners().get_or_insert_default().push(Arc::new(functions::interval_product::IntervalProduct));
+    builder.expr_planners().get_or_insert_default().insert(0, Arc::new(UnsignedPositionPlanner));
+    let state = builder.build();
+    let context = SessionContext::new_with_state(state);
+    for function in functions::scalar_functions(now_ns) {
+        context.register_udf(function);
+    }
+    for function in sheaf_sql_spark::operators::operator_functions() {
+        context.register_udf(function);
+    }
+    context.register_udwf(sheaf_sql_spark::operators::range_value());
+    context.register_udwf(crate::forecast::forecast_examples());
+    context.register_udwf(crate::forecast_survey::forecast_survey());
+    context.register_udf(sort_key::tie_breaker());
+    context.register_udf(normalize_bundle());
+    let custom_aggregates =
+        [functions::min_max_total_order::min(), functions::min_max_total_order::max(), functions::scalar_subquery::only_row()];
+    let custom_aggregates = custom_aggregates
+        .into_iter()
+        .chain([functions::sorted_distinct_agg::sorted_array_agg(), functions::sorted_distinct_agg::sorted_string_agg()]);
+    let custom_aggregates = custom_aggregates
+        .chain([crate::workarounds::percentile_cont::percentile_cont(), functions::aggregates::fused::fused_sums()]);
+    for function in functions::aggregates().into_iter().chain(custom_aggregates).chain(functions::hypothesis_tests::all()) {
+        context.register_udaf(Arc::unwrap_or_clone(function));
+    }
+    sheaf_sql_spark::registry::register_functions(&context, crate::sql::dialect_aliases::is_alias);
+    context
+}
+
+/// Returns the session configuration: one partition, UTC, and no timing-dependent optimizations.
+fn config() -> SessionConfig {
+    let mut config =
+        SessionConfig::new().with_target_partitions(1).with_repartition_file_scans(false).with_information_schema(false);
+    let options = config.options_mut();
+    options.execution.time_zone = Some(types::UTC.to_owned());
+    options.execution.enable_file_stream_work_stealing = false;
+    // Dynamic filters prune row groups by Parquet statistics, which exclude NaN. With them, `ORDER BY x DESC LIMIT n`
+    // loses a timing-dependent number of rows.
+    options.optimizer.enable_dynamic_filter_pushdown = false;
+    options.optimizer.enable_topk_dynamic_filter_pushdown = false;
+    options.optimizer.enable_join_dynamic_filter_pushdown = false;
+    options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
+    // Turn scalar subqueries into joins, as Ballista does, so that local and distributed plans agree.
+    options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+    options.sql_parser.enable_ident_normalization = false;
+    options.execution.skip_physical_aggregate_schema_check = SKIP_AGGREGATE_SCHEMA_CHECK;
+    options.optimizer.enable_leaf_expression_pushdown = PUSH_DOWN_FIELD_ACCESSES;
+    config
+}
+
+/// An object store registry that serves the configured stores and ignores new registrations.
+#[derive(Debug)]
+struct ConfiguredStoreRegistry(StoreRegistry);
+
+impl ObjectStoreRegistry for ConfiguredStoreRegistry {
+    fn register_store(&self, _url: &url::Url, _store: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
+        None
+    }
+
+    fn get_store(&self, url: &url::Url) -> QueryResult<Arc<dyn ObjectStore>> {
+        let not_allowed_error = || DataFusionError::Plan(format!("{url} is outside the allowed folders and prefixes"));
+        let store =
+            if pinned::is_pinned_scheme(url.scheme()) { pinned::pinned_store(&self.0, url) } else { self.0.store_for_url(url) };
+        store.ok_or_else(not_allowed_error)
+    }
+}
+
+/// Returns all user-visible functions, sorted by name.
+pub fn list_functions() -> Vec<SqlFunctionInfo> {
+    let session = StoreRegistry::new(StoreOptions::default()).map(|stores| create_session(&stores, 0));
+    let Ok(session) = session else { return Vec::new() };
+    describe_functions(&session.state())
+}
