@@ -20,7 +20,7 @@ UnitCosts = dict[str, float]
 LOOP_SECONDS = 2.5  # MAX_LOOP_DURATION in coordinator/src/event_loop.rs
 # Between two step loops, the state is pushed and the lease is renewed.
 LEASE_ROUND_TRIPS = 2
-CORES_PER_NETWORK_THREAD = 4  # worker/src/reconnect.rs
+CORES_PER_NETWORK_THREAD = 4  # worker/src/session/reconnect.rs
 # The share of the optimizer's work per weight that runs on one thread, from a profile of the coordinator.
 SERIAL_SLOT_SHARE = 0.12
 

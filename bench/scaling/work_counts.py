@@ -10,9 +10,9 @@ from generate import CLICK_SIZES, ROW_GROUP
 from scipy.special import exp1
 from workloads import BoostedTrees, HashedLogistic, Workload
 
-MIN_SLICE_FEATURES = 2  # crates/learn-trees/src/owner_routing.rs
-MAX_SMALL_NODE_ROWS = 1_024  # crates/learn-trees/src/cell_layout.rs
-CONCURRENT_HOLDERS = 64  # worker/src/partition_owner.rs
+MIN_SLICE_FEATURES = 2  # crates/learn-trees/src/growth/owner_routing.rs
+MAX_SMALL_NODE_ROWS = 1_024  # crates/learn-trees/src/histogram/cell_layout.rs
+CONCURRENT_HOLDERS = 64  # worker/src/stage/partition_owner.rs
 RELAY_PIECE_BYTES = 128 << 10  # PIECE_BYTES in worker/src/exchange/relay.rs
 WEIGHT_BYTES = 8
 # The steps for a tree's gradients and for its leaves are small, so one worker merges them.

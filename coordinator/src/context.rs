@@ -27,15 +27,15 @@ pub use self::scopes::NamespaceScopes;
 pub(crate) use self::scopes::NamespaceStore;
 use crate::catalog::outputs::TableOutput;
 use crate::event_loop::LoopHandle;
-use crate::fleet_status::FleetHandle;
 use crate::job_events::JobFeeds;
-use crate::merge_pool::MergePool;
-use crate::metrics::CoordinatorMetrics;
+use crate::monitoring::fleet_status::FleetHandle;
+use crate::monitoring::metrics::CoordinatorMetrics;
+use crate::monitoring::program_usage::ProgramAction;
+use crate::monitoring::query_registry::QueryRegistry;
+use crate::monitoring::store_health::StoreHealth;
 use crate::plan_cache::JobPlanCache;
-use crate::program_usage::ProgramAction;
-use crate::query_registry::QueryRegistry;
 use crate::replicated_state::ReplicatedJobs;
-use crate::store_health::StoreHealth;
+use crate::stages::merge_pool::MergePool;
 
 /// The state shared by services and drivers during one leadership term. It is cheap to clone.
 ///

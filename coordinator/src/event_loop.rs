@@ -34,12 +34,12 @@ use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, info, warn};
 
-use crate::aggregator_handle::{AggregatorCommand, StageOutput};
 use crate::clock::now;
 use crate::crash;
 use crate::job_events::JobFeeds;
-use crate::metrics::CoordinatorMetrics;
-use crate::stage_timings::{StageTimings, StepClock};
+use crate::monitoring::metrics::CoordinatorMetrics;
+use crate::stages::aggregator_handle::{AggregatorCommand, StageOutput};
+use crate::stages::stage_timings::{StageTimings, StepClock};
 pub use inputs::{
     DriverCommand, DriverStopReason, FinishedStage, LoopHandle, LoopInput, LoopLease, LoopProgress, PushedPartials, PushedValue,
     ReadyStep, StageLaunch, ValueLabel, channel,

@@ -39,7 +39,7 @@ use crate::background_tasks::key_value::{self, KeyValueChange};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::event_loop::LoopInput;
-use crate::fleet_status::{FleetMessage, job_account};
+use crate::monitoring::fleet_status::{FleetMessage, job_account};
 
 /// The time between two samples, which is the resolution of the accounts.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);

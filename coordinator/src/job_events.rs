@@ -4,17 +4,20 @@
 //! subscribe to it. A watcher first receives all events since the job started, and then new ones as they occur. Memory
 //! is bounded: a long job drops old progress and step events, but never phase events or its end.
 
+mod timeline;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use sheaf_cluster_scheduler::id::JobId;
-use sheaf_proto::v1::{self, watch_job_response::Event};
+use sheaf_proto::v1;
+use sheaf_proto::v1::watch_job_response::Event;
 use tokio::sync::watch;
 
 use crate::clock::now;
-use crate::timeline::JobTimelines;
+use timeline::JobTimelines;
 
 /// The number of step events retained for late watchers. Of later steps, only the newest is retained.
 const MAX_RETAINED_STEPS: usize = 20_000;

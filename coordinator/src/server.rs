@@ -9,6 +9,8 @@
 //! | `server/reachability.rs` | watches the store and the workers, and makes a leader without them resign |
 //! | `server/grpc.rs` | the gRPC server of a role, which redirects calls to the leader |
 
+mod admin;
+mod fencing;
 mod grpc;
 mod reachability;
 mod roles;
@@ -40,13 +42,13 @@ use tracing::warn;
 use self::grpc::GrpcEndpoint;
 use self::reachability::{LastWorkerCall, ReachabilityMonitor};
 use self::roles::RoleSupervisor;
-use crate::admin::{CoordinatorPages, TermHandles};
 use crate::background_tasks::BackgroundTaskOptions;
 use crate::event_loop::ReduceScatterMode;
 use crate::fleet::FleetOptions;
-use crate::health::CoordinatorHealth;
-use crate::metrics::CoordinatorMetrics;
+use crate::monitoring::health::CoordinatorHealth;
+use crate::monitoring::metrics::CoordinatorMetrics;
 use crate::replicated_state::ReplicatedJobs;
+use admin::{CoordinatorPages, TermHandles};
 
 /// The stack size of threads that plan queries. Ballista serializes query plans recursively, with up to 50 KiB per operator
 /// in a debug build. Only the pages that are used take memory.

@@ -36,7 +36,7 @@ async fn sort_merge_join_ignores_filter_column_order() -> Result<()> {
     assert_eq!(
         count_rows(&collect(swapped.data, context.task_ctx()).await?),
         0,
-        "fixed upstream: remove the reordering of filter columns for sort-merge joins in crates/sql-distributed/src/joins.rs"
+        "fixed upstream: remove the reordering of filter columns for sort-merge joins in crates/sql-distributed/src/planning/joins.rs"
     );
     Ok(())
 }
@@ -51,7 +51,7 @@ async fn hash_join_cannot_spill() -> Result<()> {
     let result = context.sql("SELECT count(*) FROM numbers AS a JOIN numbers AS b ON a.n = b.n").await?.collect().await;
     assert!(
         result.is_err_and(|error| error.to_string().contains("HashJoinInput")),
-        "hash joins may spill now: reconsider the fallback to sort-merge joins in crates/sql-distributed/src/joins.rs"
+        "hash joins may spill now: reconsider the fallback to sort-merge joins in crates/sql-distributed/src/planning/joins.rs"
     );
     Ok(())
 }
@@ -101,7 +101,7 @@ fn scheduler_rejects_tasks_with_different_operator_counts() -> Result<()> {
     let second = stage.update_task_metrics(1, vec![OperatorMetricsSet::default(); 3]);
     assert!(
         second.is_err_and(|error| error.to_string().contains("task metrics array size")),
-        "fixed upstream: let `collect_plan_metrics` in crates/sql-distributed/src/task_runner.rs return the metrics of the plan"
+        "fixed upstream: let `collect_plan_metrics` in crates/sql-distributed/src/executor/task_runner.rs return the metrics of the plan"
     );
     Ok(())
 }

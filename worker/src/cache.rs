@@ -9,6 +9,11 @@
 //!
 //! The process's input cache, which holds small files and parsed text, uses the same budget, and is evicted first.
 
+mod heap;
+pub mod shard_parts;
+pub mod spill;
+pub(crate) mod state_file;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{Hash, Hasher};
 use std::ops::Range;
@@ -22,10 +27,10 @@ use sheaf_errors::ExecutionError;
 use sheaf_learn_core::shard::{EncodedColumn, F32Column, NarrowColumn, ShardRowLayout};
 use sheaf_numeric::canonical_json;
 
-use crate::heap::{HeapTrimmer, release_free_pages};
-use crate::shard_parts::PartValues;
-use crate::spill::{self, SpilledPart};
-use crate::state_file::StateDirectory;
+use heap::{HeapTrimmer, release_free_pages};
+use shard_parts::PartValues;
+use spill::SpilledPart;
+use state_file::StateDirectory;
 
 /// The cache key of one part, such as an encoded column: the SHA-256 of everything that the part's values depend on.
 /// It is stored inline, because every step looks up the key of every column.

@@ -1,11 +1,13 @@
 //! The partials and timings that one `Compute` command produces.
 
+pub(crate) mod split_partial;
+
 use std::ops::Range;
 
 use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_proto::v1;
 
-use crate::split_partial::SplitPartial;
+use split_partial::SplitPartial;
 
 /// The result of one `Compute` command.
 #[derive(Debug, Default)]

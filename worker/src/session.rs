@@ -2,6 +2,9 @@
 //! another coordinator becomes the leader.
 
 mod admission;
+pub mod dispatcher;
+pub mod queries;
+pub mod reconnect;
 mod schema_tasks;
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -27,12 +30,12 @@ use tracing::{info, warn};
 use self::admission::{TermFence, check_coordinator_versions, is_term_confirmed};
 use crate::cache::ShardCache;
 use crate::control_client::{CoordinatorClient, wrap_report};
-use crate::dispatcher::CommandDispatcher;
 use crate::error::WorkerError;
 use crate::metrics::WorkerMetrics;
 use crate::options::WorkerOptions;
-use crate::queries::WorkerQueryService;
 use crate::resources::WorkerResources;
+use dispatcher::CommandDispatcher;
+use queries::WorkerQueryService;
 
 /// A random ID by which the coordinator recognizes this process across sessions.
 static INSTANCE_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());

@@ -9,6 +9,16 @@
 //! shards of one task. A *block* is an aligned subtree of the reduction tree, along which partials are merged in a
 //! fixed order.
 
+mod accumulate;
+pub(crate) mod file_pages;
+pub(crate) mod iterative_stage;
+mod partial_merge;
+mod partition_owner;
+pub(crate) mod push;
+pub mod shard_state;
+pub(crate) mod step_loop;
+pub(crate) mod timing;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,10 +26,10 @@ use std::time::Instant;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use sheaf_data_features::blobs::BlobLocations;
 use sheaf_data_features::encoding::ShardBuilder;
-use sheaf_data_features::output_rows::CompiledRows;
+use sheaf_data_features::fitted::blobs::BlobLocations;
 use sheaf_data_features::reader::ShardReader;
+use sheaf_data_features::score::output_rows::CompiledRows;
 use sheaf_data_features::stage_spec::{StageSpecification, TaskOutput, encode_outputs, merge_outputs};
 use sheaf_data_output::files::{FileAssembler, FileDestination, FragmentTarget, ROW_GROUP_BYTES};
 use sheaf_data_shards::content_ids::{ContentIds, PrefixCounts, WORKING_BYTES_PER_ROW};
@@ -34,15 +44,15 @@ use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::cache::shard_parts::split_into_parts;
 use crate::compute_result::ComputeResult;
 pub use crate::error::ShardFault;
 use crate::error::retryable;
-use crate::file_pages::StagePages;
-use crate::iterative_stage::{FetchedStepInput, IterativeStage, PartEncoder};
 use crate::resources::WorkerResources;
-use crate::shard_parts::split_into_parts;
-use crate::timing::elapsed_nanos;
 use crate::user_code::AlgorithmCalls;
+use file_pages::StagePages;
+use iterative_stage::{FetchedStepInput, IterativeStage, PartEncoder};
+use timing::elapsed_nanos;
 
 /// Executes the commands of one stage.
 pub struct StageRunner {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use sheaf_cluster_runtime::memory::parse_size;
 use sheaf_coordinator::ReduceScatterMode;
-use sheaf_coordinator::stored_backups::{GroupRestore, parse_backup_name};
+use sheaf_coordinator::backups::stored_backups::{GroupRestore, parse_backup_name};
 
 use super::{
     BackupArgs, ClusterArgs, GroupArgs, MembersCommand, OnOff, OutputFormat, RestoreArgs, StoreArgs, duration, parse_name_value,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use sheaf_cluster_runtime::memory::parse_size;
-use sheaf_coordinator::gc::RetentionPolicy;
+use sheaf_coordinator::background_tasks::gc::RetentionPolicy;
 use sheaf_model_alerts::webhook::{AlertWebhook, WebhookFormat};
 
 use super::{AllowRootArgs, ConnectArgs, EmbeddedArgs, OnOff, OutputFormat, StoreArgs, TargetArgs, duration, parse_name_value};

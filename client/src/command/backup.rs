@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::json;
 use sheaf_cluster_consensus::ConsensusError;
-use sheaf_coordinator::backup::{BackupError, MAGIC, UnfinishedJob, restore_backup, verify_backup};
+use sheaf_coordinator::backups::export::{BackupError, MAGIC, UnfinishedJob, restore_backup, verify_backup};
 use sheaf_errors::ExitReason;
 use sheaf_model_report::format;
 use sheaf_proto::v1;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::json;
-use sheaf_coordinator::gc::{self, RetentionPolicy};
+use sheaf_coordinator::background_tasks::gc::{self, RetentionPolicy};
 use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_model_report::format;

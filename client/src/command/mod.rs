@@ -104,11 +104,11 @@ fn report_failure(failure: CommandError) -> ExitReason {
 fn default_log_filter(command: &CliCommand) -> &'static str {
     match command {
         // Workers of an embedded cluster share the user's terminal, where spilling explains why a job is slow.
-        CliCommand::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error,sheaf_worker::shard_state=warn",
+        CliCommand::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error,sheaf_worker::stage::shard_state=warn",
         // openraft logs every vote at `info`, and routine events of an election as warnings and errors. Sheaf logs the
         // changes of leader, unreachable members and the failure of the log itself.
         CliCommand::Worker(_) | CliCommand::Coordinator(_) | CliCommand::Serve(_) => "info,openraft=off",
-        CliCommand::Store(_) | CliCommand::Cluster(ClusterCommand::Down(_)) => "off,sheaf_coordinator::dead_jobs=warn",
+        CliCommand::Store(_) | CliCommand::Cluster(ClusterCommand::Down(_)) => "off,sheaf_coordinator::jobs::dead_jobs=warn",
         _ => "off",
     }
 }

@@ -1,7 +1,7 @@
 //! Model registry commands: `sheaf models list`, `show`, `card` and `export`.
 
 use serde_json::{Value, json};
-use sheaf_data_features::artifact::PythonProvenance;
+use sheaf_data_features::pipeline::artifact::PythonProvenance;
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job_spec::TrainSpec;
 use sheaf_learn::model::Model;

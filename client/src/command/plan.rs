@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use sheaf_cluster_requests::job_request::pin_now;
-use sheaf_coordinator::validate::{ValidatedJobPlan, ValidationSources, plan_job};
+use sheaf_coordinator::jobs::validate::{ValidatedJobPlan, ValidationSources, plan_job};
 use sheaf_data_features::plan::preparation::PreparationSummary;
 use sheaf_data_shards::plan::LimitBound;
 use sheaf_data_storage::documents::DocumentStore;

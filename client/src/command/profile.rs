@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_cluster_requests::job_request::pin_now;
-use sheaf_data_features::data_profile::{
+use sheaf_data_features::statistics::data_profile::{
     ColumnHistogram, DataProfileOptions, DataProfileReport, DataProfiler, WeightedSummary, profiling_job,
 };
 use sheaf_data_shards::inspect::{ColumnInfo, inspect_table};
@@ -196,7 +196,7 @@ fn render_profile(data_profile: &DataProfileReport, target: Option<&str>, style:
     let mut out = format!("{} rows\n\n{}", format::count(data_profile.rows), table(style, &headers, &rows));
     if let Some(target) = target.filter(|_| !data_profile.target.is_empty()) {
         let headers = [("column", ColumnAlign::NoWrap), ("explained", ColumnAlign::Right), ("p-value", ColumnAlign::Right)];
-        let line = |association: &sheaf_data_features::data_profile::TargetAssociation| {
+        let line = |association: &sheaf_data_features::statistics::data_profile::TargetAssociation| {
             vec![
                 association.column.clone(),
                 format::percent(association.explained_fraction),

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use sheaf_data_features::artifact::{ModelArtifact, PythonProvenance};
+use sheaf_data_features::pipeline::artifact::{ModelArtifact, PythonProvenance};
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_job_spec::file::is_registry_name;
 use sheaf_job_spec::{EvaluateSpec, Job, PublishSpec, WriteSpec};

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::datatypes::SchemaRef;
 use futures::future::join_all;
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_features::score::StreamingScorer;
 use sheaf_data_storage::stores::ObjectVersion;
 use sheaf_job_spec::{Job, PredictionDetails};

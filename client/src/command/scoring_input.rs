@@ -6,8 +6,8 @@
 use std::path::{Path, PathBuf};
 
 use sheaf_cluster_requests::job_request::prepare_only;
-use sheaf_data_features::forecast_calendar::read_survey;
-use sheaf_data_features::local_prepare::prepare_locally;
+use sheaf_data_features::plan::forecast_calendar::read_survey;
+use sheaf_data_features::plan::local_prepare::prepare_locally;
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_data_storage::stores::is_remote;
@@ -143,7 +143,7 @@ pub fn implicit_root(path: &str) -> Option<PathBuf> {
     if path.starts_with(CONNECTION_SCHEME) || path.starts_with(sheaf_job_spec::catalog::TABLE_SCHEME) {
         return None;
     }
-    let path = sheaf_data_formats::iceberg::find_table_directory(path).unwrap_or(path);
+    let path = sheaf_data_formats::lake::iceberg::find_table_directory(path).unwrap_or(path);
     // For a glob, only the part before the first wildcard determines the root.
     let literal_prefix = path.split(['*', '?', '[']).next().unwrap_or(path);
     if is_remote(path) {

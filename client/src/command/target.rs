@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use sheaf_cluster_requests::job_request::JobRequest;
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_storage::scratch::ScratchDir;
 use sheaf_job_spec::Job;
 use sheaf_model_interop::portable;

@@ -47,7 +47,7 @@ fn main_metric(model: &Value) -> Option<String> {
     let split = ["test", "validation", "train"].into_iter().find(|split| model["metrics"].get(split).is_some())?;
     let train = serde_json::from_value(model["job"]["train"].clone()).ok();
     let default_metrics = train
-        .map(|train| sheaf_learn::metrics::default_metric_names(sheaf_coordinator::validate::task_of(&train)))
+        .map(|train| sheaf_learn::metrics::default_metric_names(sheaf_coordinator::jobs::validate::task_of(&train)))
         .unwrap_or_default();
     let mut names = list(&model["job"]["evaluate"], "metrics").iter().filter_map(Value::as_str).chain(default_metrics);
     names.find_map(|name| Some(format!("{split} {name} {}", format::number(number(&model["metrics"][split], name)?))))

@@ -11,7 +11,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::{ArrowColumnChunk, ArrowColumnWriter, compute_leaves};
 use parquet::errors::Result;
 use parquet::file::writer::SerializedFileWriter;
-use sheaf_data_formats::encoding::writer_properties;
+use sheaf_data_formats::text::encoding::writer_properties;
 
 /// A row group ends at this many rows or decoded bytes.
 const GROUP_ROWS: usize = 1 << 17;

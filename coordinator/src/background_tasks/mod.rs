@@ -5,6 +5,7 @@
 
 mod alerts;
 mod conditions;
+pub mod gc;
 pub(crate) mod key_value;
 mod schedule;
 mod trigger_progress;
@@ -21,11 +22,11 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
+use crate::backups::stored_backups::BackupSchedule;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::gc::{GcSummary, RetentionPolicy, collect_garbage};
-use crate::stored_backups::BackupSchedule;
 use crate::{driver, tenancy};
+use gc::{GcSummary, RetentionPolicy, collect_garbage};
 pub use triggers::TriggerManager;
 pub(crate) use triggers::has_triggers;
 

@@ -40,7 +40,7 @@ use super::{BackgroundTaskOptions, alerts};
 use crate::access::{self, AuditAction, Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
-use crate::submit::{SubmitLocks, SubmitOptions, submit};
+use crate::jobs::submit::{SubmitLocks, SubmitOptions, submit};
 use crate::wire::internal_status;
 use crate::{crash, tenancy};
 
@@ -175,7 +175,7 @@ impl TriggerManager {
         let scope = tenancy::enter_namespace(&self.context, tenancy::resolve_namespace(&trigger.namespace)).await?;
         let job = template.instantiate(now_ns()).map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
         Self::check_output_locations(&scope, trigger, &job)?;
-        crate::validate::user_code::check_job_code(&scope, &job).await?;
+        crate::jobs::validate::user_code::check_job_code(&scope, &job).await?;
         Ok(job.name)
     }
 

@@ -6,7 +6,7 @@ use arrow_schema::Schema;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_cluster_requests::transfer::UPLOADS_DIR;
-use sheaf_data_formats::delta::write::read_definition;
+use sheaf_data_formats::lake::delta::write::read_definition;
 use sheaf_data_storage::json_store::join;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};

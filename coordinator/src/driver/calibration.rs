@@ -4,7 +4,7 @@
 //! cross-validation, the pooled out-of-fold predictions.
 
 use serde::{Deserialize, Serialize};
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;
 use sheaf_learn::decision::calibration::ProbabilityCalibration;

@@ -28,12 +28,12 @@ use sheaf_numeric::version::NUMERIC_VERSION;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::aggregator_handle::{AggregatorCommand, StageAggregator};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::crash;
-use crate::stage_aggregator::ResumePoint;
-use crate::stage_progress::{CheckpointSchedule, StagePosition, StageSnapshot};
+use crate::driver::stage_aggregator::ResumePoint;
+use crate::stages::aggregator_handle::{AggregatorCommand, StageAggregator};
+use crate::stages::stage_progress::{CheckpointSchedule, StagePosition, StageSnapshot};
 
 /// The checkpoint format version. Increase it whenever older checkpoints could be misread.
 const FORMAT: u32 = 3;

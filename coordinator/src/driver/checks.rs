@@ -4,9 +4,9 @@
 //! check, and fetches example rows for failed checks.
 
 use sheaf_data_features::checks::{self, CheckContext, CheckSource, PlannedChecks};
-use sheaf_data_features::error_limits::list_error_limit_jobs;
 use sheaf_data_features::plan::plan;
-use sheaf_data_features::time_quantiles;
+use sheaf_data_features::score::error_limits::list_error_limit_jobs;
+use sheaf_data_features::statistics::time_quantiles;
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;

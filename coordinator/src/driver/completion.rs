@@ -19,11 +19,12 @@ use tracing::{error, info, warn};
 use super::DriverOutput;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::dead_jobs::{self, INTERMEDIATE_DIRS, OUTPUTS_DIR};
 use crate::event_loop::{DriverStopReason, LoopInput};
 use crate::job_events::describe_end;
-use crate::job_log::{self, RUNNING_LOGS_DIR};
-use crate::{crash, job_activity, tenancy};
+use crate::jobs::dead_jobs::{self, INTERMEDIATE_DIRS, OUTPUTS_DIR};
+use crate::jobs::job_activity;
+use crate::jobs::job_log::{self, RUNNING_LOGS_DIR};
+use crate::{crash, tenancy};
 
 /// The longest time by which the removal of staged files delays the end of a job, whose output may be unreachable.
 const STAGING_CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);

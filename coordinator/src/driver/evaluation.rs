@@ -1,9 +1,9 @@
 //! The evaluation phase: computes a model's metrics on each data split.
 
 use serde_json::{Value, json};
-use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_data_features::encoding::EncodingSpec;
 use sheaf_data_features::pipeline::FitRequest;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_shards::Dataset;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;

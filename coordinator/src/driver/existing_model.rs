@@ -3,7 +3,7 @@
 //! The job's rows are prepared and checked, and the model is evaluated, monitored or used for scoring. Nothing is
 //! trained or published.
 
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
 use sheaf_model_registry::job_result::{ModelIdentity, ResultState};
 use sheaf_model_score::existing_model_job::ExistingModelJob;
@@ -14,7 +14,7 @@ use super::forecast::{CheckedRows, prepare_and_check};
 use super::{DriverOutput, JobDriver, forecast_backtest, monitor, phases, predict, thresholds, write_section};
 use crate::driver::evaluation::evaluate;
 use crate::driver::job_report::{JobReportBuilder, describe_failed_checks};
-use crate::evaluation_view::evaluation_encoding;
+use crate::jobs::evaluation_view::evaluation_encoding;
 
 /// Runs all phases of the job.
 pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<DriverOutput, ExecutionError> {

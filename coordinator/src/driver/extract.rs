@@ -13,8 +13,8 @@ use sheaf_model_score::existing_model_job::ExistingModelJob;
 
 use super::JobDriver;
 use crate::context::JobSizeEstimate;
+use crate::jobs::validate::{PinnedModels, validate};
 use crate::plan_cache::JobPlanCache;
-use crate::validate::{PinnedModels, validate};
 
 /// The journaled result of the phase.
 #[derive(Serialize, Deserialize)]

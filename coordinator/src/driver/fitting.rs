@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_features::pipeline::{FeaturePipeline, FitRequest, PipelineFitter};
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
@@ -27,7 +27,7 @@ use super::stage_runner::StageRunner;
 use super::tune::stacking::{self, StackedTrial};
 use super::{JobDriver, phases};
 use crate::driver::evaluation_requests::params_with_seed;
-use crate::validate::{EARLY_STOPPING, stops_early};
+use crate::jobs::validate::{EARLY_STOPPING, stops_early};
 
 /// The name of the phase that trains the final model.
 pub(super) const TRAIN_PHASE: &str = "train";

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
-use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_data_features::pipeline::FeaturePipeline;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::{FOLDS, Job, SplitSpec, TrainSpec, format_time};
 use sheaf_learn::metrics::intervals::mean_and_std_dev;
@@ -22,8 +22,8 @@ use super::JobDriver;
 use super::evaluation_requests::EvaluationData;
 use super::holdout::{HoldoutEvaluator, HoldoutResult};
 use super::stage_runner::{RunnerPlacement, StageRunner};
-use crate::stage_timings::StageTimings;
-use crate::validate::task_of;
+use crate::jobs::validate::task_of;
+use crate::stages::stage_timings::StageTimings;
 
 /// The results of cross-validation. Each list has one element per fold.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -16,8 +16,8 @@ use super::forecast_series::{check_series, resolve_calendar, too_short_error};
 use super::job_report::describe_failed_checks;
 use super::job_stages::ResolvedJob;
 use super::{DatasetRole, JobDriver, checks, phases, split};
-use crate::validate::output_sections::plan_rows_to_score;
-use crate::validate::stops_early;
+use crate::jobs::validate::output_sections::plan_rows_to_score;
+use crate::jobs::validate::stops_early;
 
 /// A table with fewer rows gets several origins per row, up to about this many examples.
 const MIN_EXAMPLES: u64 = 100_000;

@@ -3,9 +3,9 @@
 //! The `train` and `validation` metrics are those of the first model, and the `test` metrics those of the final one.
 
 use serde_json::json;
-use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_data_features::custom_metrics::CustomMetricPlan;
 use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::forecast::{DEFAULT_METRIC, SCALED_TARGET_COLUMN};
 use sheaf_job_spec::{FOLDS, Job, SplitSpec, TrainSpec};
@@ -23,7 +23,7 @@ use super::fitting::{fit_features, train_model};
 use super::job_report::JobReportBuilder;
 use super::stage_runner::StageRunner;
 use super::{JobDriver, model_analysis};
-use crate::validate::{EARLY_STOPPING, stops_early};
+use crate::jobs::validate::{EARLY_STOPPING, stops_early};
 
 /// The bound on the shrinkage. The final model has more rows than the first, so it deserves some trust in any case.
 const MAX_SHRINKAGE: f64 = 0.6;

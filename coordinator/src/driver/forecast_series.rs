@@ -1,7 +1,7 @@
 //! Series surveys: infers the calendar of a forecast, and warns about the series that do not fit it.
 
 use arrow::datatypes::DataType;
-use sheaf_data_features::forecast_calendar::{read_holidays, read_survey};
+use sheaf_data_features::plan::forecast_calendar::{read_holidays, read_survey};
 use sheaf_data_features::plan::{find_stored_zone, plan};
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use sheaf_data_features::custom_metrics::CustomMetricPlan;
 use sheaf_data_features::encoding::{AuxiliaryColumn, EncodingSpec};
-use sheaf_data_features::forecast::first_values_request;
 use sheaf_data_features::split::SplitRule;
+use sheaf_data_features::statistics::forecast::first_values_request;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::forecast::{ForecastSpec, ORIGIN_COLUMN, SERIES_COLUMN};
 use sheaf_job_spec::{Job, SplitSpec};

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_data_features::encoding::EncodingSpec;
 use sheaf_data_features::pipeline::{FeaturePipeline, PipelineFitter};
-use sheaf_data_features::target::TargetSpec;
+use sheaf_data_features::roles::target::TargetSpec;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::{Job, SplitSpec, TrainSpec};
 use sheaf_learn::algorithms::penalty_grid;
@@ -14,7 +14,7 @@ use sheaf_learn::metrics::MetricDefinition;
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics};
 use sheaf_learn::model::{FitResult, Model};
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_learn_trees::trial_pruning;
+use sheaf_learn_trees::training::trial_pruning;
 use sheaf_model_spec::task::PredictionTask;
 
 use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};

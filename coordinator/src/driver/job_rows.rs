@@ -49,7 +49,7 @@ impl JobRows {
     ) -> Result<ExpandedJob, ExecutionError> {
         let expanded = expand_auto(&job, &self.plan.schema, &report.profile.columns).map_err(ExecutionError::job)?;
         let Some(expanded) = expanded else { return Ok(ExpandedJob(job)) };
-        crate::validate::search::check(&expanded.job, &self.plan)?;
+        crate::jobs::validate::search::check(&expanded.job, &self.plan)?;
         expanded.warnings.iter().for_each(|warning| driver.warn(warning));
         Ok(ExpandedJob(Box::new(expanded.job)))
     }

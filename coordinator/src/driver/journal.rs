@@ -15,7 +15,7 @@ use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::ExecutionError;
 use sheaf_numeric::version::NUMERIC_VERSION;
 
-use crate::stage_timings::StageTimings;
+use crate::stages::stage_timings::StageTimings;
 
 /// The stored document of a finished phase.
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Data leakage warnings. The heuristics use statistics that the job has already computed, and read no rows.
 
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_job_spec::{Job, SplitSpec};
 use sheaf_learn::metrics::{MetricsOutput, imbalance_robust_metrics};
 use sheaf_learn_core::shard::DataSplit;

@@ -6,8 +6,8 @@ mod unseen_rows;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_data_features::encoding::{AuxiliaryColumn, EncodingSpec};
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::{Job, MetricThreshold};
 use sheaf_learn::metrics::MetricsOutput;
@@ -23,7 +23,7 @@ use self::unseen_rows::{RowExclusions, find_exclusions};
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData};
 use super::stage_runner::StageRunner;
-use crate::validate::baseline;
+use crate::jobs::validate::baseline;
 
 /// The metrics of each slice, with the column values that define the slice.
 pub type SlicedMetrics = Vec<(SliceValues, CaseMetrics)>;

@@ -1,10 +1,10 @@
 //! Model monitoring: compares production rows with the training profile to detect drift, and evaluates the model on
 //! those that have labels.
 
-use sheaf_data_features::artifact::ModelArtifact;
-use sheaf_data_features::output_rows::OutputRows;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_features::plan::plan;
-use sheaf_data_features::training_profile::seen_rows;
+use sheaf_data_features::score::output_rows::OutputRows;
+use sheaf_data_features::statistics::training_profile::seen_rows;
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
@@ -23,8 +23,8 @@ use super::{
 };
 use crate::driver::evaluation::evaluate;
 use crate::driver::job_report::JobReportBuilder;
-use crate::evaluation_view::evaluation_encoding;
-use crate::validate::monitor::{labeled_job, open_monitor};
+use crate::jobs::evaluation_view::evaluation_encoding;
+use crate::jobs::validate::monitor::{labeled_job, open_monitor};
 
 /// Runs the phases of a monitoring job that follow its checks.
 pub async fn run(

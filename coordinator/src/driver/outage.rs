@@ -18,7 +18,7 @@ use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::store_health::{PROBE_INTERVAL, probe_store};
+use crate::monitoring::store_health::{PROBE_INTERVAL, probe_store};
 
 /// The number of times that a job resumes after an outage that no probe has seen. A store that answers the probes may be
 /// rejecting some requests for good.

@@ -25,9 +25,9 @@ use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use sheaf_sql_distributed::{PrepareQueryOptions, PreparedRows, StageState};
 
 use super::{DatasetRole, JobDriver};
-use crate::aggregator_handle::StageOutput;
 use crate::event_loop::FinishedStage;
-use crate::query_registry::{QueryEndState, QueryOwner};
+use crate::monitoring::query_registry::{QueryEndState, QueryOwner};
+use crate::stages::aggregator_handle::StageOutput;
 
 /// Returns the job's plan, and fails if the input tables have changed since the job was accepted.
 pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<DatasetPlan, ExecutionError> {

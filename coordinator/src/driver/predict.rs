@@ -13,7 +13,7 @@ use super::forecast_series::check_series;
 use super::write_output::{self, OutputDestination, OutputSource, WrittenOutput};
 use super::write_section::record_read_files;
 use super::{DatasetRole, DriverOutput, JobDriver, monitor, phases, timing_report};
-use crate::validate::load_artifact;
+use crate::jobs::validate::load_artifact;
 
 /// Runs all phases of a prediction request.
 pub async fn run(driver: &mut JobDriver, request: &PredictRequest) -> Result<DriverOutput, ExecutionError> {

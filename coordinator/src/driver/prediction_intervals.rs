@@ -5,8 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_data_features::encoding::{AuxiliaryColumn, EncodingSpec};
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::{ExecutionError, LearnError};
 use sheaf_job_spec::forecast::COLUMN_PREFIX;
 use sheaf_job_spec::{Job, SplitSpec};

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_data_features::encoding::EncodingSpec;
 use sheaf_data_features::pipeline::FitRequest;
-use sheaf_data_features::training_profile::{self, seen_rows};
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
+use sheaf_data_features::statistics::training_profile::{self, seen_rows};
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
@@ -26,7 +26,7 @@ use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 
 use super::{JobDriver, phases};
-use crate::validate::stops_early;
+use crate::jobs::validate::stops_early;
 
 /// Profiles the prepared columns.
 pub async fn profile_columns(

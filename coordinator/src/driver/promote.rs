@@ -3,7 +3,7 @@
 //! `publish.alias` is set unconditionally. The alias in `publish.promote` moves only if the new model (the challenger)
 //! is significantly better than its current holder (the champion).
 
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::{Job, PromotionRule};
 use sheaf_learn::metrics::intervals::MetricDifference;

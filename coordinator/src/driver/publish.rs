@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_shards::descriptor::table_read_options;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::{ExportFormat, Job, PublishSpec};

@@ -1,7 +1,7 @@
 //! Train/test splits that depend on the data: time boundaries, stratification cut points, and the assignment of groups
 //! to folds.
 
-use sheaf_data_features::{group_folds, stratification, time_quantiles};
+use sheaf_data_features::statistics::{group_folds, stratification, time_quantiles};
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;

@@ -12,8 +12,8 @@ use sheaf_data_shards::Dataset;
 use sheaf_errors::ExecutionError;
 
 use super::{JobDriver, phases};
-use crate::stage_timings::StageTimings;
-use crate::submit::list_workers;
+use crate::jobs::submit::list_workers;
+use crate::stages::stage_timings::StageTimings;
 
 /// The maximum number of concurrent runners that each use all workers. It bounds memory use, because workers hold a
 /// learner's per-row state for each runner.

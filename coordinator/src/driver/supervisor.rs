@@ -19,7 +19,7 @@ use super::outage::{OutageWatch, UnconfirmedOutages};
 use super::{DriverOutput, JobDriver};
 use crate::context::CoordinatorContext;
 use crate::event_loop::{DriverCommand, DriverStopReason, LoopInput};
-use crate::stored_outcome::find_stored_outcome;
+use crate::jobs::stored_outcome::find_stored_outcome;
 use crate::tenancy;
 
 /// Starts and stops drivers as the event loop commands, until the event loop ends. `inherited_jobs` were unfinished when

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use sheaf_model_registry::job_result::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
 
-use crate::stage_timings::{StageTimings, StepTotals, WorkerStageTimings};
+use crate::stages::stage_timings::{StageTimings, StepTotals, WorkerStageTimings};
 
 /// Returns the finished phases and their durations, for the job result.
 pub fn list_phases(phase_seconds: &[(String, f64)]) -> Vec<PhaseDuration> {

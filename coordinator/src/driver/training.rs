@@ -1,10 +1,10 @@
 //! The training pipeline: the phases from fitting the features to publishing the model and predicting with it.
 
 use serde_json::json;
-use sheaf_data_features::artifact::{ModelArtifact, PythonProvenance};
 use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::fitted::skew::SkewReference;
+use sheaf_data_features::pipeline::artifact::{ModelArtifact, PythonProvenance};
 use sheaf_data_features::pipeline::{FeaturePipeline, profile_warnings};
-use sheaf_data_features::skew::SkewReference;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::{Job, TrainSpec};
 use sheaf_model_registry::job_result::ResultState;
@@ -13,21 +13,19 @@ use sheaf_model_spec::user_code::list_raw_columns;
 
 use super::evaluation_requests::EvaluationData;
 use super::fitting::{final_params, fit_features, load_warm_start_model, train_ensemble, train_model};
-use super::folds;
 use super::forecast::resolve_scoring_job;
 use super::job_rows::{JobRows, describe_recipe};
 use super::job_stages::{ExpandedJob, SearchJob, SelectedJob};
 use super::publish::{publish, trained_model_id};
-use super::tune;
 use super::tune::stacking::StackedTrial;
 use super::{
-    DriverOutput, JobDriver, calibration, explain, forecast_backtest, leakage, model_analysis, predict, prediction_intervals,
-    thresholds, write_section,
+    DriverOutput, JobDriver, calibration, explain, folds, forecast_backtest, leakage, model_analysis, predict,
+    prediction_intervals, thresholds, tune, write_section,
 };
 use crate::driver::evaluation::evaluate;
 use crate::driver::job_report::JobReportBuilder;
-use crate::validate::output_sections::scoring_job;
-use crate::validate::{EARLY_STOPPING, stops_early, task_of};
+use crate::jobs::validate::output_sections::scoring_job;
+use crate::jobs::validate::{EARLY_STOPPING, stops_early, task_of};
 
 /// Runs the phases that follow the profile of the rows.
 pub(super) async fn run(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use sheaf_cluster_scheduler::stage::StagePlan;
 use sheaf_cluster_scheduler::{SchedulerEvent, WaitReason, WorkerCapabilities, WorkerRequirement};
-use sheaf_data_features::artifact::{ModelArtifact, PythonProvenance};
+use sheaf_data_features::pipeline::artifact::{ModelArtifact, PythonProvenance};
 use sheaf_data_features::stage_spec::StageSpecification;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job_spec::Job;
@@ -16,8 +16,8 @@ use sheaf_model_spec::user_code::{ComputeDevice, UserCodeScope};
 
 use super::{JobDriver, phases};
 use crate::event_loop::LoopInput;
+use crate::jobs::submit::list_workers;
 use crate::plan_cache::JobPlanCache;
-use crate::submit::list_workers;
 
 /// The interval between checks of whether the workers of an embedded cluster have connected.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use arrow_schema::SchemaRef;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster_scheduler::stage::StagePlan;
-use sheaf_data_features::output_rows::OutputRows;
+use sheaf_data_features::fitted::skew::SkewCounts;
+use sheaf_data_features::plan::write_scope::WritingJob;
 use sheaf_data_features::reader::ShardReader;
-use sheaf_data_features::skew::SkewCounts;
+use sheaf_data_features::score::output_rows::OutputRows;
 use sheaf_data_features::stage_spec::{StageSpecification, decode_outputs};
-use sheaf_data_features::write_scope::WritingJob;
-use sheaf_data_formats::delta::DeltaLayout;
+use sheaf_data_formats::lake::delta::DeltaLayout;
 use sheaf_data_output as output;
 use sheaf_data_output::files::{
     EncodedOutput, FileAssembler, FileLayout, FragmentIndex, FragmentTarget, FragmentWriter, copies_timestamps,
@@ -27,12 +27,13 @@ use sheaf_model_score::chunk::ChunkOutput;
 use sheaf_table_spec::{TextOutput, WriteMode};
 
 use super::{JobDriver, phases};
-use crate::aggregator_handle::StageOutput;
 use crate::catalog::columns::list_columns;
 use crate::catalog::outputs::CatalogWrite;
 use crate::catalog::warehouse::Warehouse;
+use crate::crash;
 use crate::event_loop::FinishedStage;
-use crate::{crash, dead_jobs};
+use crate::jobs::dead_jobs;
+use crate::stages::aggregator_handle::StageOutput;
 
 /// The number of shards that a task copies to an output, if that leaves [`MIN_CHUNKS`] tasks.
 const CHUNK_SHARDS: u32 = 8;

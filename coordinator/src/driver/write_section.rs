@@ -1,12 +1,12 @@
 //! Intermediate outputs requested by a job's `write` section: the prepared rows and the feature matrix.
 
 use sheaf_cluster_requests::job_request::{output_owner, section_target};
-use sheaf_data_features::matrix::FeatureMatrixSpec;
-use sheaf_data_features::output_rows::OutputRows;
 use sheaf_data_features::pipeline::{FeaturePipeline, PipelineFitter};
+use sheaf_data_features::plan::write_scope;
+use sheaf_data_features::score::matrix::FeatureMatrixSpec;
+use sheaf_data_features::score::output_rows::OutputRows;
 use sheaf_data_features::split::SplitRule;
-use sheaf_data_features::write_scope;
-use sheaf_data_formats::delta::local_times;
+use sheaf_data_formats::lake::delta::local_times;
 use sheaf_data_formats::types;
 use sheaf_data_output::{OutputTarget, StagedCommit};
 use sheaf_data_shards::Dataset;

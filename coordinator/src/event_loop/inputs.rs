@@ -20,9 +20,9 @@ use sheaf_proto::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{KeyedPayload, LoadSnapshot};
-use crate::aggregator_handle::{StageAggregator, StageOutput};
-use crate::stage_progress::StagePosition;
-use crate::stage_timings::StageTimings;
+use crate::stages::aggregator_handle::{StageAggregator, StageOutput};
+use crate::stages::stage_progress::StagePosition;
+use crate::stages::stage_timings::StageTimings;
 
 /// An input to the event loop.
 #[derive(Debug)]

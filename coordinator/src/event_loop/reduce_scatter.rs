@@ -14,7 +14,7 @@ use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_response::Command as WireCommand;
 
 use super::{EventLoop, MAX_INLINE_BYTES, to_proto_ranges};
-use crate::aggregator_handle::AggregatorCommand;
+use crate::stages::aggregator_handle::AggregatorCommand;
 
 /// With fewer workers, the extra round trips of an exchange cost more than the coordinator's merging.
 const MIN_WORKERS: usize = 4;

@@ -8,7 +8,7 @@ use sheaf_cluster_scheduler::id::{JobId, StageId, Step, WorkerId};
 use sheaf_proto::v1;
 
 use super::{EventLoop, StageEntry};
-use crate::stage_timings::{StageTimings, StepClock, WorkerStageTimings};
+use crate::stages::stage_timings::{StageTimings, StepClock, WorkerStageTimings};
 
 /// The window over which a worker's throughput is measured.
 const RATE_WINDOW: Duration = Duration::from_secs(10);

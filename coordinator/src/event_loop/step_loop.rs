@@ -17,8 +17,8 @@ use sheaf_learn_core::program::encode;
 use sheaf_proto::v1::{self, LoopStatus};
 
 use super::{EventLoop, LoopInput, LoopLease, LoopProgress, PushedPartials, to_proto_ranges};
-use crate::aggregator_handle::{AggregatorCommand, LoopResult, StepOffer};
 use crate::crash;
+use crate::stages::aggregator_handle::{AggregatorCommand, LoopResult, StepOffer};
 
 /// A loop that has been announced and has not ended.
 pub(super) struct ActiveLoop {

@@ -27,8 +27,8 @@ use crate::background_tasks::key_value::scan_prefix;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::event_loop::{LoadSnapshot, LoopInput};
-use crate::fleet_status::quote_log;
-use crate::metrics::fleet::LAUNCH_STATES;
+use crate::monitoring::fleet_status::quote_log;
+use crate::monitoring::metrics::fleet::LAUNCH_STATES;
 
 const LAUNCH_PREFIX: &str = "launch/";
 

@@ -7,7 +7,7 @@ use sheaf_proto::v1;
 
 use super::workloads::ActiveWorkload;
 use crate::event_loop::LoadSnapshot;
-use crate::fleet_status::FleetHandle;
+use crate::monitoring::fleet_status::FleetHandle;
 
 const HISTORY_INTERVAL: Millis = Millis(5_000);
 const MAX_SAMPLES: usize = 720;

@@ -16,8 +16,8 @@ use super::{commit, encode_change};
 use crate::background_tasks::key_value::scan_prefix;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::fleet_status::{JOB_ACCOUNT_PREFIX, format_month, idle_account, job_account, namespace_account};
-use crate::program_usage::is_expired;
+use crate::monitoring::fleet_status::{JOB_ACCOUNT_PREFIX, format_month, idle_account, job_account, namespace_account};
+use crate::monitoring::program_usage::is_expired;
 use crate::replicated_state::ReplicatedJobs;
 
 const ACCOUNT_PREFIX: &str = "usage/account/";

@@ -9,8 +9,8 @@ use sheaf_sql_distributed::{QueryWorker, StageState};
 
 use crate::context::CoordinatorContext;
 use crate::event_loop::LoadSnapshot;
-use crate::program_usage::ProgramAction;
-use crate::query_registry::QueryActivity;
+use crate::monitoring::program_usage::ProgramAction;
+use crate::monitoring::query_registry::QueryActivity;
 use crate::tenancy::resolve_namespace;
 
 /// A job, an ad-hoc query or a preview during one sample interval.

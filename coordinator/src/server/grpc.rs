@@ -14,8 +14,7 @@ use sheaf_cluster_runtime::connect::server_builder;
 use sheaf_cluster_runtime::leader::not_leader_status;
 use sheaf_cluster_runtime::listen::accept_until;
 use sheaf_cluster_runtime::tls::ServerTls;
-use sheaf_errors::DiagnosticCode;
-use sheaf_errors::format_error_chain;
+use sheaf_errors::{DiagnosticCode, format_error_chain};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::member_service_server::MemberServiceServer;
 use sheaf_proto::v1::raft_service_server::RaftServiceServer;
@@ -31,7 +30,7 @@ use tracing::{debug, error};
 use super::reachability::LastWorkerCall;
 use crate::access::ReplicatedTokenVerifier;
 use crate::context::CoordinatorContext;
-use crate::health::CoordinatorHealth;
+use crate::monitoring::health::CoordinatorHealth;
 use crate::replicated_state::ReplicatedJobs;
 use crate::service::members::MemberServiceImpl;
 

@@ -11,11 +11,11 @@ use sheaf_errors::DiagnosticCode;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
-use crate::admin::TermHandles;
 use crate::clock::now;
 use crate::event_loop::LoopInput;
+use crate::monitoring::store_health::{PROBE_INTERVAL, StoreHealth, probe_store};
 use crate::replicated_state::ReplicatedJobs;
-use crate::store_health::{PROBE_INTERVAL, StoreHealth, probe_store};
+use crate::server::admin::TermHandles;
 
 /// The time after its last call for which a worker counts as reachable. A worker without a leader keeps calling all
 /// members.

@@ -16,10 +16,10 @@ use tracing::{error, info};
 use super::CoordinatorOptions;
 use super::grpc::{GrpcEndpoint, RoleServer};
 use super::term::{LeaderTerm, PreparedTerm};
-use crate::admin::TermHandles;
-use crate::health::CoordinatorHealth;
-use crate::metrics::CoordinatorMetrics;
+use crate::monitoring::health::CoordinatorHealth;
+use crate::monitoring::metrics::CoordinatorMetrics;
 use crate::replicated_state::ReplicatedJobs;
+use crate::server::admin::TermHandles;
 
 /// The interval at which the member's health is copied to the gRPC health service.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);

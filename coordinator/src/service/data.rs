@@ -21,9 +21,9 @@ use super::transfers::{UploadSlots, check_received_size, piece_range, receive_fi
 use crate::access::Caller;
 use crate::access::NamespaceRole::Editor;
 use crate::context::CoordinatorContext;
-use crate::submit::validation_errors_to_proto;
+use crate::jobs::submit::validation_errors_to_proto;
+use crate::jobs::validate::{ValidatedJobPlan, ValidationSources, plan_job, user_code};
 use crate::tenancy::{self, serve_in_namespace};
-use crate::validate::{ValidatedJobPlan, ValidationSources, plan_job, user_code};
 use crate::wire::{internal_status, parse_json, quota_status, request_status, to_json};
 
 /// Implements [`DataService`].

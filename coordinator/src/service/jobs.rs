@@ -19,27 +19,27 @@ use sheaf_cluster_scheduler::SchedulerEvent;
 use sheaf_cluster_scheduler::id::{JobId, WorkerId};
 use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, JobOutcome, JobRecord, JobState, LogEntryReply};
 use sheaf_errors::{ErrorCode, NO_ROWS};
-use sheaf_proto::v1::{self, job_service_server::JobService, watch_job_response::Event as WatchEvent};
+use sheaf_proto::v1;
+use sheaf_proto::v1::job_service_server::JobService;
+use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use self::summary::JobSummarizer;
 use crate::access::{ALL_NAMESPACES, AuditAction, Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
-use crate::job_activity::{describe_wait, state_name};
 use crate::job_events::{JobFeed, TRACE, describe_end, is_end_line};
-use crate::job_log;
-use crate::program_usage::ProgramAction;
-use crate::query_registry::is_query_id;
-use crate::submit::list_workers;
+use crate::jobs::job_activity::{describe_wait, state_name};
+use crate::jobs::job_log;
+use crate::jobs::submit::{self, SubmitLocks, SubmitOptions, list_workers};
+use crate::monitoring::program_usage::ProgramAction;
+use crate::monitoring::query_registry::is_query_id;
 use crate::tenancy::{self, can_view, end_on_revocation};
 use crate::wire::{fail_kind_to_proto, internal_status, unavailable_status};
-
-use self::summary::JobSummarizer;
-use crate::submit::{self, SubmitLocks, SubmitOptions};
 
 /// Implements [`JobService`] using the Raft log and the event loop.
 pub struct JobServiceImpl {

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use crate::access::{AuditAction, AuditEvent, Caller, audit};
-use crate::backup::encode_backup;
+use crate::backups::export::encode_backup;
 use crate::context::CoordinatorContext;
 use crate::replicated_state::ReplicatedJobs;
 

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_job_spec::file::is_registry_name;
 use sheaf_model_interop::portable;
 use sheaf_model_registry::models::{AliasChangeReason, ModelRecord, RegistryError, check_alias_name, model_name};

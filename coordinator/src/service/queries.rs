@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
-use sheaf_data_features::error_limits::list_error_limit_queries;
+use sheaf_data_features::score::error_limits::list_error_limit_queries;
 use sheaf_data_formats::database::scope::ExtractScope;
 use sheaf_data_shards::query::wire::{QueryResultEncoder, split_batch};
 use sheaf_data_shards::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, QueryRunner};
@@ -32,9 +32,9 @@ use super::statements::{StatementOutcome, StatementRequest, parse_statement, run
 use crate::access::{Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::program_usage::ProgramAction;
-use crate::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration, QueryWait};
-use crate::submit::SubmitLocks;
+use crate::jobs::submit::SubmitLocks;
+use crate::monitoring::program_usage::ProgramAction;
+use crate::monitoring::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration, QueryWait};
 use crate::wire::{internal_status, job_error_to_proto, quota_status};
 use crate::{catalog, tenancy};
 

@@ -11,8 +11,8 @@ use sheaf_sql_distributed::DistributedQueryRunner;
 
 use crate::context::CoordinatorContext;
 use crate::event_loop::{LoopHandle, LoopInput};
-use crate::submit::list_workers;
-use crate::validate::user_code::check_job_code;
+use crate::jobs::submit::list_workers;
+use crate::jobs::validate::user_code::check_job_code;
 
 /// Stops the Python calls of a query when it is dropped. Cancelling the query's tasks does not interrupt a call.
 pub(super) struct PythonCallGuard {

@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use sheaf_proto::v1::{BlockValue, PushBlocksRequest, Spent};
 use tonic::Status;
 
-use crate::merge_pool::QueueTicket;
+use crate::stages::merge_pool::QueueTicket;
 
 /// The maximum size of a partial, in bytes.
 const MAX_PARTIAL_BYTES: u64 = 4 << 30;

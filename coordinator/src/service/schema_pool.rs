@@ -17,8 +17,8 @@ use bytes::Bytes;
 use sheaf_cluster_requests::inspection_task::INSPECTION_TASK_KIND;
 use sheaf_cluster_scheduler::WorkerCapabilities;
 use sheaf_cluster_scheduler::id::WorkerId;
-use sheaf_data_formats::schema_tasks::TASK_PROTOCOL;
-use sheaf_data_formats::schema_workers::SchemaWorkers;
+use sheaf_data_formats::inference::schema_tasks::TASK_PROTOCOL;
+use sheaf_data_formats::inference::schema_workers::SchemaWorkers;
 use sheaf_errors::DiagnosticCode;
 use sheaf_proto::v1;
 use sheaf_proto::v1::infer_schemas_request::Report;
@@ -28,8 +28,8 @@ use tokio::time::Instant;
 use tonic::{Status, Streaming};
 use tracing::warn;
 
-use crate::fleet_status::FleetHandle;
-use crate::metrics::schema_inference::SchemaMetrics;
+use crate::monitoring::fleet_status::FleetHandle;
+use crate::monitoring::metrics::schema_inference::SchemaMetrics;
 
 /// The longest wait for workers that have been started and have not connected yet.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);

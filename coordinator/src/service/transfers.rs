@@ -8,7 +8,7 @@ use sheaf_cluster_requests::transfer::{TRANSFER_PIECE_BYTES, check_upload_size};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Status, Streaming};
 
-use crate::keyed_slots::KeyedSlots;
+use crate::jobs::keyed_slots::KeyedSlots;
 
 /// The number of uploads that are held in memory at the same time. Further ones wait.
 const MAX_CONCURRENT_UPLOADS: usize = 4;

@@ -39,7 +39,7 @@ use super::reassembly::PartialAssembler;
 use super::schema_pool::SchemaPool;
 use crate::context::{CoordinatorContext, stopping_status};
 use crate::event_loop::{LoopHandle, LoopInput, LoopProgress, PushedPartials, PushedValue, ValueLabel};
-use crate::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
+use crate::stages::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
 
 /// The time without a new piece after which an incomplete partial loses its reservation in the merge queue.
 const STALLED_AFTER: Duration = Duration::from_secs(5);

@@ -14,7 +14,7 @@ use crate::access::{self, NamespaceSettings};
 use crate::clock::now;
 use crate::context::{CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
-use crate::fleet_status::format_month;
+use crate::monitoring::fleet_status::format_month;
 use crate::wire::internal_status;
 
 /// The time between two checks of the budgets of running work.

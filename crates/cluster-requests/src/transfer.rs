@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use sheaf_data_formats::iceberg::find_table_directory;
+use sheaf_data_formats::lake::iceberg::find_table_directory;
 use sheaf_data_formats::table::discovery::find_table_files;
 use sheaf_data_storage::gc_roots;
 use sheaf_data_storage::json_store::{JsonStore, join};

@@ -25,7 +25,8 @@ use sheaf_table_spec::{ColumnRoles, PREPARED, SqlQuery, TableSpec, quote_identif
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::{FeatureType, FitError, expression};
 use crate::pipeline::FitRequest;
-use crate::{roles, time_quantiles};
+use crate::roles;
+use crate::statistics::time_quantiles;
 
 /// Maximum number of example rows reported for a failed check.
 const MAX_EXAMPLE_ROWS: usize = 10;

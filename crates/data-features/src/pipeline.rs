@@ -5,8 +5,10 @@
 //! (the job driver in the coordinator, or a local preview) computes them and supplies the result. The fitted
 //! [`FeaturePipeline`] is plain data and is stored in the model.
 
+pub mod artifact;
 mod column_usage;
 pub(crate) mod fit_statistics;
+mod reuse_fitted_features;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,10 +32,10 @@ use sheaf_table_spec::ColumnRoles;
 use self::fit_statistics::FitBatch;
 use crate::encoding::{EncodedOutput, EncodingSpec};
 use crate::features::{FeatureType, FitError, run};
-pub use crate::fitted_pipeline::{FeaturePipeline, RawTargets};
+pub use crate::fitted::fitted_pipeline::{FeaturePipeline, RawTargets};
 pub use crate::pipeline::column_usage::ColumnUse;
+use crate::roles::target::{self, TargetKind, TargetSpec};
 use crate::split::SplitRule;
-use crate::target::{self, TargetKind, TargetSpec};
 
 /// A request to compute statistics over the prepared rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

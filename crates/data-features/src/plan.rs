@@ -6,11 +6,14 @@
 
 pub mod column_case;
 mod distributed_query;
+pub mod forecast_calendar;
 mod in_place;
 mod libsvm;
+pub mod local_prepare;
 pub mod preparation;
 mod removed_columns;
 mod shard_size;
+pub mod write_scope;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,9 +56,9 @@ pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> B
         series_job.columns.key.clear();
         let is_training = job.train.is_some() && job.model.is_none() && job.scoring.is_none();
         let series = plan_rows(&series_job, is_training.then_some(forecast), execution, now_ns).await?;
-        crate::forecast::check_series_columns(forecast, &series.schema)?;
+        crate::statistics::forecast::check_series_columns(forecast, &series.schema)?;
         if let Some(holidays_job) = job.holidays_job().filter(|_| is_training) {
-            crate::forecast_calendar::find_holiday_columns(&plan(&holidays_job, execution, now_ns).await?.schema)?;
+            crate::plan::forecast_calendar::find_holiday_columns(&plan(&holidays_job, execution, now_ns).await?.schema)?;
         }
 
         let mut examples = plan_rows(job, None, execution, now_ns).await?;
@@ -67,7 +70,11 @@ pub fn plan<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> B
         let has_dates = series.schema.field_with_name(&forecast.time).is_ok_and(|time| *time.data_type() == DataType::Date32);
         if !is_training && is_trained && !has_dates {
             let zones = list_stored_zones(job, &forecast.time, execution, now_ns).await?;
-            examples.warnings.extend(crate::forecast_calendar::check_column_zones(&zones, &forecast.time, &forecast.examples));
+            examples.warnings.extend(crate::plan::forecast_calendar::check_column_zones(
+                &zones,
+                &forecast.time,
+                &forecast.examples,
+            ));
         }
         Ok(examples)
     })
@@ -110,7 +117,7 @@ pub fn find_stored_zone<'a>(
     Box::pin(async move {
         let Some(forecast) = job.forecast.as_ref().filter(|forecast| forecast.examples.zone().is_none()) else { return Ok(None) };
         let zones = list_stored_zones(job, &forecast.time, execution, now_ns).await?;
-        Ok(crate::forecast_calendar::choose_column_zone(zones, &forecast.time)?)
+        Ok(crate::plan::forecast_calendar::choose_column_zone(zones, &forecast.time)?)
     })
 }
 
@@ -122,7 +129,7 @@ async fn list_stored_zones(
 ) -> Result<BTreeSet<String>, DataError> {
     let expanded = job.expand_sql()?;
     let inputs = QueryInputs::open(&expanded, execution, now_ns).await?;
-    Ok(crate::forecast_calendar::list_column_zones(&inputs.open_tables, column))
+    Ok(crate::plan::forecast_calendar::list_column_zones(&inputs.open_tables, column))
 }
 
 /// Replans a job from its earlier plan `previous`. The tables are pinned again, and the query is replanned only if they
@@ -238,7 +245,7 @@ async fn plan_once(
     }
     query.warnings.extend(adaptation.warnings);
     if let Some(forecast) = forecast {
-        let warnings = crate::forecast::check_target_leakage(forecast, job, &query)?;
+        let warnings = crate::statistics::forecast::check_target_leakage(forecast, job, &query)?;
         query.warnings.extend(warnings);
     }
     if query.tables.is_empty() && !job.may_write_nothing() {

@@ -10,7 +10,7 @@ use arrow::datatypes::{Schema, SchemaRef};
 use futures::TryStreamExt;
 use serde::Serialize;
 use serde_json::Value;
-use sheaf_data_formats::rowid::{self, RowValues};
+use sheaf_data_formats::columns::rowid::{self, RowValues};
 use sheaf_data_shards::query::QueryRows;
 use sheaf_data_shards::query::local::LocalQueryRunner;
 use sheaf_data_storage::error::DataError;
@@ -23,12 +23,12 @@ use sheaf_model_spec::user_code::list_raw_columns;
 use sheaf_numeric::hash::ValueHasher;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 
+use crate::encoding::prepared::PreparedShard;
 use crate::features::FitError;
 use crate::features::column_types::type_name;
-use crate::fitted_pipeline::FeaturePipeline;
-use crate::matrix::{CompiledMatrix, FeatureMatrixSpec, SPLIT_COLUMN};
+use crate::fitted::fitted_pipeline::FeaturePipeline;
 use crate::pipeline::{FitRequest, PipelineFitter};
-use crate::prepared::PreparedShard;
+use crate::score::matrix::{CompiledMatrix, FeatureMatrixSpec, SPLIT_COLUMN};
 use crate::split::SplitRule;
 use crate::{plan, roles};
 

@@ -18,7 +18,7 @@ use datafusion::error::DataFusionError;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{StreamExt, TryStreamExt};
-use sheaf_data_formats::batches::{
+use sheaf_data_formats::columns::batches::{
     BATCH_ROWS, LONG_STRING_BYTES, as_string_dictionary, cast_strict, new_batch_with_dictionaries,
 };
 use sheaf_data_formats::source::{DatasetSource, LoadUnit};
@@ -31,8 +31,8 @@ use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_sql_planner::value_size::measure_rows;
 
 use crate::encoding::EncodingSpec;
-use crate::output_rows::OutputRows;
-use crate::prepared::PreparedShard;
+use crate::encoding::prepared::PreparedShard;
+use crate::score::output_rows::OutputRows;
 use column_cache::ColumnCache;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 

@@ -2,6 +2,8 @@
 //! and the column types.
 
 mod keys;
+pub(crate) mod ranking_checks;
+pub mod target;
 
 use std::collections::HashSet;
 
@@ -14,7 +16,6 @@ use sheaf_job_spec::{Job, SplitSpec, Stratification, TimeSplit};
 
 use crate::features::column_types::type_name;
 use crate::features::{FeatureType, expression};
-use crate::target;
 
 /// Returns the prepared columns with their roles assigned, and appends any validation errors to `errors`.
 pub(crate) fn assign_roles(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) -> FeatureSchema {

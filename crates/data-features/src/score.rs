@@ -4,9 +4,12 @@
 //! that it is in, provided that the same holds for the model's Python functions.
 
 mod drift_counts;
+pub mod error_limits;
 mod imported_names;
 mod input;
+pub mod matrix;
 mod optional_outputs;
+pub mod output_rows;
 mod recommendations;
 mod streaming;
 
@@ -23,10 +26,10 @@ use sheaf_table_spec::column_names::match_column;
 
 use crate::encoding::{EncodingSpec, ModelPredictor};
 use crate::features::{FeatureType, FitError};
-use crate::forecast_range::RANGE_COLUMNS;
+use crate::fitted::forecast_range::RANGE_COLUMNS;
+pub use crate::fitted::scorer_spec::ScorerSpec;
+use crate::fitted::skew::{SkewCounts, SkewDetector};
 use crate::score::recommendations::RecommenderColumns;
-pub use crate::scorer_spec::ScorerSpec;
-use crate::skew::{SkewCounts, SkewDetector};
 pub use imported_names::{IMPORT_STEP, match_imported_names};
 pub use input::{pipeline_features, set_scoring_input, training_parse_options};
 use optional_outputs::DetailColumns;

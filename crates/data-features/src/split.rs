@@ -20,8 +20,8 @@ use sheaf_learn_core::shard::{DataSplit, ShardRowLayout};
 use sheaf_learn_statistics::strata::StratificationBuckets;
 use sheaf_numeric::hash::{RandomFolds, time_id};
 
-use crate::column_buffer::{allocate_column, collect_column};
 use crate::features::canonical_string::for_each_string;
+use crate::features::column_buffer::{allocate_column, collect_column};
 use crate::features::distinct::{distinct_strings, map_strings};
 use crate::features::{FeatureType, FitError};
 use row_runs::RowRuns;

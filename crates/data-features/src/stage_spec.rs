@@ -20,9 +20,9 @@ use sheaf_model_spec::user_code::PythonEnvironment;
 use sheaf_numeric::partial::MergeablePartial as _;
 
 pub use self::paging::StageSpecWriter;
-use crate::blobs::BlobLocations;
 use crate::encoding::EncodingSpec;
-use crate::output_rows::OutputRows;
+use crate::fitted::blobs::BlobLocations;
+use crate::score::output_rows::OutputRows;
 
 /// The computation that a stage performs.
 ///

@@ -212,7 +212,7 @@ async fn materialized(
     folder: &TestDirectory,
     table: &str,
     more: Value,
-) -> (Dataset, Vec<sheaf_data_features::prepared::PreparedShard>) {
+) -> (Dataset, Vec<sheaf_data_features::encoding::prepared::PreparedShard>) {
     let planned = plan::plan(&folder.job(table, more), &folder.execution(), NOW_NS).await.unwrap();
     let fingerprint = planned.dataset.fingerprint();
     let dataset = run_required_pass(planned, &folder.stores, &folder.location(&format!("area-{table}"))).await.unwrap();

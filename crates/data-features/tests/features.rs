@@ -505,7 +505,7 @@ fn profile_detects_row_number_columns() {
     let (pipeline, warnings, _) = fitted(&job);
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(warnings[0].starts_with("feature `id` looks like an identifier"));
-    let request = sheaf_data_features::training_profile::request(&job, &batch().schema(), ROWS as u64);
+    let request = sheaf_data_features::statistics::training_profile::request(&job, &batch().schema(), ROWS as u64);
     let profile = run_request(&request, &shards(&batch(), 64)).unwrap();
     let found = profile_warnings(&pipeline, &profile).unwrap();
     assert_eq!(found.len(), 1, "{found:?}");

@@ -9,8 +9,8 @@ use arrow::array::{ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, Str
 use arrow::datatypes::Int64Type;
 use serde_json::{Value, json};
 use sheaf_data_features::encoding::EncodingSpec;
+use sheaf_data_features::encoding::prepared::PreparedShard;
 use sheaf_data_features::plan;
-use sheaf_data_features::prepared::PreparedShard;
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::RequiredPass;
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};

@@ -18,7 +18,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use sheaf_errors::suggest::closest_name;
 use sheaf_table_spec::CsvOptions;
 
-use crate::batches::{cast_strict, saturating_to_nanos};
+use crate::columns::batches::{cast_strict, saturating_to_nanos};
 use crate::{text, types};
 pub use composite::convert_json_values;
 

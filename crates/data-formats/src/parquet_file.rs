@@ -42,8 +42,9 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_data_storage::stores::StoreRegistry;
 
-use crate::batches::{BATCH_ROWS, LONG_STRING_BYTES, as_string_dictionary, cast_strict, max_batch_bytes};
-use crate::{nested, types};
+use crate::columns::batches::{BATCH_ROWS, LONG_STRING_BYTES, as_string_dictionary, cast_strict, max_batch_bytes};
+use crate::columns::nested;
+use crate::types;
 use byte_column::{ByteColumnReader, is_dictionary_encoding};
 use chunks::{FetchedChunks, locate_rows};
 pub use footer_stats::{estimate_decoded_bytes, has_misleading_statistics};

@@ -28,8 +28,8 @@ use sheaf_data_storage::read_transform::{FileDecoding, ParquetRewrite, from_hex}
 use sheaf_data_storage::stores::{StoreRegistry, bucket_root, canonical_location};
 use url::Position;
 
-use crate::deleted_rows::DeletedRows;
-use crate::parquet_conversion::convert_to_ipc;
+use crate::lake::deleted_rows::DeletedRows;
+use crate::lake::parquet_conversion::convert_to_ipc;
 use crate::text;
 
 /// The prefix of the URL scheme of a store of pinned files.

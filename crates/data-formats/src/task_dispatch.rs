@@ -1,16 +1,16 @@
 //! Dispatch of schema inference tasks on a worker: decodes a task by its kind and runs it.
 //!
-//! The coordinator sends these tasks while it plans a query; see [`crate::schema_tasks`].
+//! The coordinator sends these tasks while it plans a query; see [`crate::inference::schema_tasks`].
 
 use bytes::Bytes;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 
-use crate::deleted_rows::DeletedRowsTask;
 use crate::formats::RowSchemaPass;
-use crate::iceberg::ManifestTask;
+use crate::inference::schema_tasks::{FilePass, FileTask, RangeTask, SchemaTask, TaskBatch};
+use crate::lake::deleted_rows::DeletedRowsTask;
+use crate::lake::iceberg::ManifestTask;
 use crate::parquet_file::{FooterTask, LargeFooterTask};
-use crate::schema_tasks::{FilePass, FileTask, RangeTask, SchemaTask, TaskBatch};
 use crate::text::{ColumnCountTask, CsvSchemaPass, SniffTask, TypeCheckTask};
 
 /// Runs a batch of tasks from the coordinator and returns the encoded result. Files are read through `stores`, so the worker's own

@@ -7,9 +7,9 @@
 use std::collections::HashSet;
 
 use arrow::datatypes::SchemaRef;
-use sheaf_data_formats::delta::commit::{DeltaWriteOptions, NewDataFile};
-use sheaf_data_formats::delta::vacuum::{RUN_PREFIX, UNCOMMITTED};
-use sheaf_data_formats::delta::{DeltaLayout, write};
+use sheaf_data_formats::lake::delta::commit::{DeltaWriteOptions, NewDataFile};
+use sheaf_data_formats::lake::delta::vacuum::{RUN_PREFIX, UNCOMMITTED};
+use sheaf_data_formats::lake::delta::{DeltaLayout, write};
 use sheaf_data_storage::json_store::join;
 use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};

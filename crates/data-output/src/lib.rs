@@ -31,10 +31,10 @@ pub mod text_rows;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use sheaf_data_formats::delta::DeltaLayout;
-use sheaf_data_formats::delta::write::{is_table, plan_layout};
 use sheaf_data_formats::hive_paths::check_partition_columns;
-use sheaf_data_formats::write_scope::select_partition_columns;
+use sheaf_data_formats::lake::delta::DeltaLayout;
+use sheaf_data_formats::lake::delta::write::{is_table, plan_layout};
+use sheaf_data_formats::lake::write_scope::select_partition_columns;
 use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_table_spec::TableFormat;

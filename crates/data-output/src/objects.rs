@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
 use sheaf_data_formats::hive_paths::parse_partition_segments;
+use sheaf_data_formats::lake::write_scope::{PartitionText, select_partition_columns};
 use sheaf_data_formats::types;
-use sheaf_data_formats::write_scope::{PartitionText, select_partition_columns};
 use sheaf_data_storage::durable;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::json_store::join;

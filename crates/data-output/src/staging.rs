@@ -8,8 +8,8 @@ use std::path::Path;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::delta::{DeltaLayout, FileDescription};
-use sheaf_data_formats::write_scope::WriteScope;
+use sheaf_data_formats::lake::delta::{DeltaLayout, FileDescription};
+use sheaf_data_formats::lake::write_scope::WriteScope;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::json_store::join;
 use sheaf_data_storage::stores::{StagedUpload, StoreRegistry};

@@ -1,7 +1,7 @@
 //! The destination of an output, and the checks and errors that all commit protocols share.
 
-use sheaf_data_formats::table_logs::{self, TableLogKind};
-use sheaf_data_formats::write_scope::WriteScope;
+use sheaf_data_formats::lake::table_logs::{self, TableLogKind};
+use sheaf_data_formats::lake::write_scope::WriteScope;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};

@@ -15,7 +15,7 @@ use arrow::error::ArrowError;
 use arrow::json::WriterBuilder;
 use arrow::json::writer::{LineDelimited, Writer as JsonWriter};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use sheaf_data_formats::nested::with_string_keys;
+use sheaf_data_formats::columns::nested::with_string_keys;
 
 /// A text format for rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,8 +6,8 @@
 use arrow::array::{ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::ScalarValue;
+use sheaf_data_formats::lake::snapshot::decode_constant;
 use sheaf_data_formats::parquet_file::{ParquetFile, RowGroupReader};
-use sheaf_data_formats::snapshot::decode_constant;
 use sheaf_data_formats::types;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;

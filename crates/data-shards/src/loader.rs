@@ -15,12 +15,13 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch, UInt32Array, new_null_arra
 use arrow::compute::{FilterBuilder, take};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::ScalarValue;
-use sheaf_data_formats::batches::{BATCH_ROWS, as_string_dictionary, new_batch_with_dictionaries};
-use sheaf_data_formats::deleted_rows::DeletedRows;
+use sheaf_data_formats::columns::batches::{BATCH_ROWS, as_string_dictionary, new_batch_with_dictionaries};
+use sheaf_data_formats::columns::rowid;
+use sheaf_data_formats::lake::deleted_rows::DeletedRows;
 use sheaf_data_formats::parquet_file::{ParquetFile, SegmentedFile};
 use sheaf_data_formats::source::{DatasetSource, LoadUnit};
-use sheaf_data_formats::table::{TablePartitions, row_position};
-use sheaf_data_formats::{rowid, table, text, types};
+use sheaf_data_formats::table::{self, TablePartitions, row_position};
+use sheaf_data_formats::{text, types};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
 use sheaf_data_storage::stores::{StoreRegistry, is_remote};

@@ -5,7 +5,7 @@
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::util::display::array_value_to_string;
-use sheaf_data_formats::rowid::RowValues;
+use sheaf_data_formats::columns::rowid::RowValues;
 use sheaf_data_storage::error::DataError;
 use sheaf_numeric::hash::ValueHasher;
 

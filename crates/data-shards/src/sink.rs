@@ -26,8 +26,8 @@ use arrow::ipc::writer::StreamWriter;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::batches::canonical_values;
-use sheaf_data_formats::rowid::{self, RowValues};
+use sheaf_data_formats::columns::batches::canonical_values;
+use sheaf_data_formats::columns::rowid::{self, RowValues};
 use sheaf_data_formats::source::{DatasetSource, LoadUnit};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
@@ -307,7 +307,7 @@ fn slice_bytes(batch: &RecordBatch) -> Result<u64, DataError> {
 /// Returns `batch` with the given schema and its floats canonicalized.
 pub fn canonicalize_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, DataError> {
     let columns = batch.columns().iter().map(canonical_values).collect();
-    sheaf_data_formats::batches::new_batch(schema, columns, batch.num_rows()).map_err(sink_error)
+    sheaf_data_formats::columns::batches::new_batch(schema, columns, batch.num_rows()).map_err(sink_error)
 }
 
 /// Returns the hash of all values of each row.

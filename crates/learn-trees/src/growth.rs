@@ -8,20 +8,41 @@
 //! never committed from the finished tree.
 //!
 //! Cached histograms are not checkpointed, so a tree that resumes from a checkpoint requests both siblings once.
+//!
+//! * Splits are searched per range of features ([`feature_partitions`]), for several trees at a time ([`batch`]). Multiclass
+//!   forests use [`gini_split`].
+//! * For forests that fit into one worker's memory, [`forest_plan`] collects the [`shard_rows`] in a [`row_table`] for
+//!   [`table_growth`].
+//! * [`quantile_leaves`] computes leaf values that are quantiles of residuals.
+
+pub(crate) mod active_trees;
+pub mod batch;
+pub(crate) mod best_first_lookahead;
+mod compact;
+pub mod feature_partitions;
+pub(crate) mod forest_plan;
+pub mod gini_split;
+pub mod owner_routing;
+pub mod partial;
+pub mod quantile_leaves;
+pub mod row_table;
+pub mod shard_rows;
+pub mod step_context;
+pub mod step_input;
+pub(crate) mod table_growth;
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 
-use super::best_first_lookahead::{self, LookaheadWidth, ScheduledSplit};
-use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
-use super::cell_layout::MAX_SMALL_NODE_ROWS;
-use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext, may_split};
-use super::gini_split;
-use super::gradient_pair::{GradientPair, GradientScale};
 use super::params::{GrowthPolicy, TreeSettings};
-use super::partial::LeafSum;
 use super::split::SplitCandidate;
-use super::split_gain::{NodeTotals, SplitEvaluator, leaf_value};
+use crate::histogram::cell_layout::MAX_SMALL_NODE_ROWS;
+use crate::loss::gradient_pair::{GradientPair, GradientScale};
+use crate::model::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
+use crate::split::split_gain::{NodeTotals, SplitEvaluator, leaf_value};
+use best_first_lookahead::{LookaheadWidth, ScheduledSplit};
+use feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext, may_split};
+use partial::LeafSum;
 
 /// The state of a tree that is being grown. The `serde` names are kept for compatibility with stored checkpoints.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -4,22 +4,41 @@
 //! pair, or the one-byte bins of eight features of a row (a *bin word*).
 //!
 //! A row's gradient pair is packed as (gradient << 32) + Hessian, so updating a cell takes one load, one addition and
-//! one store. Both magnitudes are at most [`super::gradient_pair::MAX_QUANTIZED`], so neither half can overflow within
+//! one store. Both magnitudes are at most [`crate::loss::gradient_pair::MAX_QUANTIZED`], so neither half can overflow within
 //! [`MAX_PACKED_ROWS`] rows. Beyond that, cells are flushed to pairs of `i64`. Integer sums commute, so the result does
 //! not depend on order, grouping or instruction set.
+//!
+//! * Per shard: [`layout`] stores the bins, [`partition`] tracks the rows of each node, and [`wire`] serializes the sums.
+//! * Size: [`histogram_plan`] chooses a [`cell_layout`] from the bins and the [`column_sampling`]. Mostly constant columns
+//!   are skipped by [`bundled_bins`].
+//! * Merged histograms: [`node_sums`], or [`small_node_rows`] for nodes that are cheaper to store as rows.
+
+pub(crate) mod binned_traversal;
+pub(crate) mod bundled_bins;
+pub mod cell_layout;
+pub(crate) mod column_sampling;
+pub(crate) mod histogram_plan;
+mod kernels;
+pub mod layout;
+pub mod node_sums;
+pub mod partition;
+pub mod small_node_rows;
+pub(crate) mod sparse_histogram;
+pub(crate) mod sparse_layout;
+pub mod wire;
 
 use std::ops::Range;
 
 use sheaf_numeric::simd::prefetch;
 
-use super::bundled_bins::{BundledBins, SlotSums};
-use super::cell_layout::CellLayout;
-use super::gradient_pair::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
-use super::histogram_kernels::{CELLS_PER_LINE, RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
-use super::layout::{BinnedShard, bin_swizzle};
-use super::node_sums::NodeSums;
-use super::small_node_rows::SmallNodeRows;
 use super::{BINS_PER_WORD, CELLS_PER_FEATURE, MAX_SHARD_ROWS};
+use crate::loss::gradient_pair::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
+use bundled_bins::{BundledBins, SlotSums};
+use cell_layout::CellLayout;
+use kernels::{CELLS_PER_LINE, RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
+use layout::{BinnedShard, bin_swizzle};
+use node_sums::NodeSums;
+use small_node_rows::SmallNodeRows;
 
 /// A node with at least this many rows in a shard is added directly. Fewer rows are queued until it is worth loading
 /// the node's cells into cache.
@@ -432,8 +451,8 @@ mod tests {
     use sheaf_numeric::simd::SimdLevel;
 
     use super::*;
-    use crate::bins::{BinMappers, FeatureBins};
-    use crate::gradient_pair::{MAX_QUANTIZED, pack};
+    use crate::binning::bins::{BinMappers, FeatureBins};
+    use crate::loss::gradient_pair::{MAX_QUANTIZED, pack};
 
     fn pseudorandom(i: usize, j: usize) -> u64 {
         let mut x = (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (j as u64 + 1).wrapping_mul(0xd1b5_4a32_d192_ed03);

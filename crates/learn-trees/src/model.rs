@@ -1,4 +1,23 @@
 //! Tree ensemble models and their prediction. A raw score is the base score plus the leaf values, added in tree order.
+//!
+//! * Finished trees: [`binned_tree`] (thresholds are bins, applied by workers) and [`tree`] (thresholds are values), whose
+//!   categorical splits have a [`category_set`]. Stages exchange [`packed_trees`].
+//! * Prediction: [`split_inputs`] converts feature values, and [`simd_ensemble`] evaluates many rows at once. Sparse rows use
+//!   [`sparse_predict`], and imported models that accumulate in `f32` use [`predict_f32`].
+//! * Explanations: [`importance`] and [`shap`].
+
+pub mod binned_tree;
+pub mod category_set;
+pub mod importance;
+mod numeric_traversal;
+mod packed_trees;
+mod predict_f32;
+pub mod shap;
+mod simd_ensemble;
+pub(crate) mod simd_traversal;
+mod sparse_predict;
+mod split_inputs;
+pub mod tree;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,19 +31,18 @@ use sheaf_learn_core::shard::{EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 
-use super::binned_tree::BinnedTree;
-use super::bins::BinMappers;
-use super::category_encoding::CategoryEncoding;
-use super::category_set::CategoryLookup;
-use super::importance::importance;
-use super::numeric_traversal::{BLOCK_ROWS, NumericTree};
-use super::objective::{LinkFunction, TreeObjective};
-use super::simd_ensemble::SimdEnsemble;
-use super::simd_traversal::MIN_SIMD_ROWS;
-use super::sparse_predict::SparseScorer;
-use super::split_inputs::{NO_CATEGORY, SplitInputEncoder};
-use super::tree::{DecisionTree, choose_encodings};
-use super::{packed_trees, predict_f32};
+use crate::binning::bins::BinMappers;
+use crate::binning::category_encoding::CategoryEncoding;
+use crate::loss::objective::{LinkFunction, TreeObjective};
+use binned_tree::BinnedTree;
+use category_set::CategoryLookup;
+use importance::importance;
+use numeric_traversal::{BLOCK_ROWS, NumericTree};
+use simd_ensemble::SimdEnsemble;
+use simd_traversal::MIN_SIMD_ROWS;
+use sparse_predict::SparseScorer;
+use split_inputs::{NO_CATEGORY, SplitInputEncoder};
+use tree::{DecisionTree, choose_encodings};
 
 /// An additive ensemble of decision trees.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -39,7 +57,7 @@ pub struct TreeModel {
     #[serde(deserialize_with = "packed_trees::deserialize")]
     pub trees: Vec<DecisionTree>,
     /// Whether inputs, scores and predictions are rounded to `f32` after every operation, to match the library that an
-    /// imported model comes from ([`super::predict_f32`]).
+    /// imported model comes from ([`crate::model::predict_f32`]).
     #[serde(default)]
     #[serde(rename = "single")]
     pub single_precision: bool,

@@ -8,19 +8,23 @@
 //!
 //! The search also enforces monotone constraints.
 
+pub mod categorical_split;
+mod gain_prefilter;
+pub mod split_gain;
+
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
-use super::binned_tree::SplitRule;
-use super::bins::{BinMappers, FeatureBins};
-use super::gain_prefilter::GainPrefilter;
-use super::gradient_pair::{FeatureHistogram, GradientPair, pack_sums};
-use super::node_sums::NodeSums;
+use super::CELLS_PER_FEATURE;
 use super::params::SplitRegularization;
-use super::split_gain::{FeatureSplit, NodeTotals, SplitEvaluator};
-use super::{CELLS_PER_FEATURE, categorical_split};
+use crate::binning::bins::{BinMappers, FeatureBins};
+use crate::histogram::node_sums::NodeSums;
+use crate::loss::gradient_pair::{FeatureHistogram, GradientPair, pack_sums};
+use crate::model::binned_tree::SplitRule;
+use gain_prefilter::GainPrefilter;
+use split_gain::{FeatureSplit, NodeTotals, SplitEvaluator};
 
 /// A feature is searched with a scalar loop over its occupied bins if it cannot have more than this many.
 const MAX_SCALAR_BINS: usize = 24;

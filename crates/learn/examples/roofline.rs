@@ -11,11 +11,11 @@ use sheaf_learn_core::kernels::gemm::{MatrixView, PackedMatrix, gemm};
 use sheaf_learn_core::kernels::{AffineTransform, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, gradient, second_order};
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn_trees::bins::{BinMappers, FeatureBins};
-use sheaf_learn_trees::cell_layout::CellLayout;
-use sheaf_learn_trees::gradient_pair::pack;
+use sheaf_learn_trees::binning::bins::{BinMappers, FeatureBins};
 use sheaf_learn_trees::histogram::Histogram;
-use sheaf_learn_trees::layout::BinnedShard;
+use sheaf_learn_trees::histogram::cell_layout::CellLayout;
+use sheaf_learn_trees::histogram::layout::BinnedShard;
+use sheaf_learn_trees::loss::gradient_pair::pack;
 use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::simd::{F32Vector, SimdKernel, SimdLevel, SimdVector};
 

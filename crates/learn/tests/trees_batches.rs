@@ -11,9 +11,9 @@ use sheaf_learn::algorithms::gradient_boosting::from_params;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ErasedShardState, sync_broadcast_variables};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn_trees::boosting::TreeBoosting;
-use sheaf_learn_trees::objective::{MulticlassBrierObjective, TreeObjective};
+use sheaf_learn_trees::loss::objective::{MulticlassBrierObjective, TreeObjective};
 use sheaf_learn_trees::params::{GrowthPolicy, TreeBatchLimits};
+use sheaf_learn_trees::training::boosting::TreeBoosting;
 use sheaf_numeric::simd::SimdLevel;
 
 use crate::common::MmixRng;
@@ -161,7 +161,7 @@ fn limits_change_no_tree() {
         );
         check("few histograms cached", TreeBatchLimits { max_cached_cells: 60_000, ..defaults }, true);
         for (range, count) in [(8, 7), (24, 3), (32, 2)] {
-            assert_eq!(sheaf_learn_trees::feature_partitions::feature_ranges(FEATURES, range).len(), count);
+            assert_eq!(sheaf_learn_trees::growth::feature_partitions::feature_ranges(FEATURES, range).len(), count);
             check("ranges", TreeBatchLimits { features_per_range: range, ..defaults }, false);
             check(
                 "ranges, restarts and few histograms",

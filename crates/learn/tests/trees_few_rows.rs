@@ -8,7 +8,7 @@
 use serde_json::{Value, json};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn_trees::model::TreeModel;
-use sheaf_learn_trees::shap::contributions;
+use sheaf_learn_trees::model::shap::contributions;
 
 use crate::common;
 

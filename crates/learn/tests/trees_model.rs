@@ -8,12 +8,12 @@ use sheaf_learn::model::Model;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::{ProgramSpec, run};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn_trees::category_encoding::CategoryEncoding;
-use sheaf_learn_trees::category_set::CategorySet;
-use sheaf_learn_trees::importance::importance;
+use sheaf_learn_trees::binning::category_encoding::CategoryEncoding;
 use sheaf_learn_trees::model::TreeModel;
-use sheaf_learn_trees::shap::{contributions, contributions_with_simd_level};
-use sheaf_learn_trees::tree::DecisionTree;
+use sheaf_learn_trees::model::category_set::CategorySet;
+use sheaf_learn_trees::model::importance::importance;
+use sheaf_learn_trees::model::shap::{contributions, contributions_with_simd_level};
+use sheaf_learn_trees::model::tree::DecisionTree;
 use sheaf_numeric::simd::SimdLevel;
 
 use crate::common::{self, MmixRng};

@@ -10,11 +10,11 @@ use sheaf_learn::model::Model;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn_trees::importance::importance;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_learn_trees::model::TreeModel;
-use sheaf_learn_trees::objective::LinkFunction;
-use sheaf_learn_trees::shap::contributions;
-use sheaf_learn_trees::tree::DecisionTree;
+use sheaf_learn_trees::model::importance::importance;
+use sheaf_learn_trees::model::shap::contributions;
+use sheaf_learn_trees::model::tree::DecisionTree;
 use sheaf_numeric::math;
 
 use crate::common::{self, MmixRng};

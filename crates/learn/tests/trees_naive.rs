@@ -11,7 +11,7 @@ use sheaf_learn::model::Model;
 use sheaf_learn::registry;
 use sheaf_learn_core::program::{ProgramSpec, run};
 use sheaf_learn_core::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn_trees::tree::DecisionTree;
+use sheaf_learn_trees::model::tree::DecisionTree;
 
 use crate::common::MmixRng;
 

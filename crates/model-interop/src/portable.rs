@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_model_registry::models::ModelRecord;

@@ -86,7 +86,7 @@ pub struct ModelRecord {
     /// The hash of the training profile document ([`crate::profile`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub training_profile: Option<String>,
-    /// The hashes of the model's binary parts ([`sheaf_data_features::blobs`]), and of the parts of its Python bundles.
+    /// The hashes of the model's binary parts ([`sheaf_data_features::fitted::blobs`]), and of the parts of its Python bundles.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blobs: Vec<String>,
     /// Whether the model runs Python code and came from a file. Commands run such code only with `--allow-python`.

@@ -12,10 +12,10 @@ use std::ops::Range;
 
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
-use sheaf_data_features::output_rows::CompiledRows;
-use sheaf_data_features::prepared::PreparedShard;
+use sheaf_data_features::encoding::prepared::PreparedShard;
+use sheaf_data_features::fitted::skew::SkewCounts;
 use sheaf_data_features::reader::ShardReader;
-use sheaf_data_features::skew::SkewCounts;
+use sheaf_data_features::score::output_rows::CompiledRows;
 use sheaf_data_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::ExecutionError;

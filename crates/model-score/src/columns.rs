@@ -13,8 +13,9 @@ use arrow::compute::{CastOptions, cast_with_options, interleave};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type};
 use serde_json::Value;
 use sheaf_data_features::score::flatten_structs;
+use sheaf_data_formats::columns::nested;
 use sheaf_data_formats::convert::{ConversionError, convert, convert_json_values};
-use sheaf_data_formats::{nested, types};
+use sheaf_data_formats::types;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_table_spec::CsvOptions;
 

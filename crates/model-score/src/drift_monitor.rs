@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use sheaf_cluster_requests::job_request::PredictRequest;
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::forecast::DEFAULT_METRIC;

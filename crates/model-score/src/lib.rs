@@ -20,9 +20,9 @@ mod warm_up;
 
 use arrow::datatypes::Schema;
 use sheaf_cluster_requests::job_request::PredictRequest;
-use sheaf_data_features::artifact::ModelArtifact;
-use sheaf_data_features::output_rows::OutputRows;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_features::score::ScorerSpec;
+use sheaf_data_features::score::output_rows::OutputRows;
 use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::forecast::ExampleSelection;
 

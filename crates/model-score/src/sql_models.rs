@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_features::score::{ScorerSpec, StreamingScorer, pipeline_features};
 use sheaf_data_formats::convert::default_parse_options;
 use sheaf_data_formats::types;

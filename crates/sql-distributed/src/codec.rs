@@ -33,8 +33,8 @@ use sheaf_sql_planner::scan::row_source::{RowDecoder, from_serializable_scan, to
 use sheaf_sql_planner::sql::bundles::{BatchLayout, BundleExec};
 use sheaf_sql_planner::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
 
-use super::bucket::{BucketExec, BucketSpec};
-use super::shard_writer::{ShardWriterOptions, ShardsExec};
+use crate::shards::bucket::{BucketExec, BucketSpec};
+use crate::shards::shard_writer::{ShardWriterOptions, ShardsExec};
 use crate::summary::{ApplySummaryExec, SummarizeExec, Summary, SummaryUse};
 use crate::workarounds::deep_plans::PieceConverter;
 use crate::workarounds::join_barrier::JoinBarrierExec;

@@ -14,10 +14,11 @@ use sheaf_sql_planner::optimizer;
 use sheaf_sql_planner::physical::QuerySettings;
 use sheaf_sql_planner::session::{PUSH_DOWN_FIELD_ACCESSES, SKIP_AGGREGATE_SCHEMA_CHECK};
 
+use super::QueryWorker;
 use super::codec::SheafPhysicalCodec;
 use super::task_memory::{MemoryMode, task_bytes};
-use super::{QueryWorker, joins};
 use crate::message_limit::MAX_MESSAGE_BYTES;
+use crate::planning::joins;
 use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
 use crate::workarounds::stage_replanning::GuardStageReplanning;

@@ -3,6 +3,8 @@
 //! It polls the scheduler for tasks over the worker's own channel, runs them within the worker's memory budget, and
 //! serves their shuffle output to other workers.
 
+mod task_runner;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -34,17 +36,17 @@ use tonic::service::Routes;
 use super::codec::SheafPhysicalCodec;
 use super::config;
 use super::task_memory::{QueryMemory, TaskMemory};
-use super::task_runner::{QueryCancellationTokens, SheafExecutionEngine};
-use crate::idle_polling::IdleAwareChannel;
 use crate::message_limit::MAX_MESSAGE_BYTES;
+use crate::protocol::idle_polling::IdleAwareChannel;
+use crate::protocol::spare_slots::TaskSlots;
 use crate::shuffle::cleanup;
 use crate::shuffle::fetch::{BlockFetcher, ShufflePeerConnector};
 use crate::shuffle::held_results::HeldResults;
 use crate::shuffle::local_read::LocalShuffleLinker;
 use crate::shuffle::replication::ShuffleReplicas;
 use crate::shuffle::server::{ShuffleReaderCounter, ShuffleServer};
-use crate::spare_slots::TaskSlots;
 use crate::workarounds::deep_plans::StageMessage;
+use task_runner::{QueryCancellationTokens, SheafExecutionEngine};
 
 /// Number of sessions whose runtime (Parquet footers and store clients) is cached between tasks.
 const CACHED_SESSIONS: usize = 16;

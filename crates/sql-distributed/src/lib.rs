@@ -40,44 +40,21 @@
 //! returns duplicate rows after a rollback. Ad-hoc queries and those on one worker are not replicated, and restart if
 //! they lose shuffle data.
 
-mod adhoc;
-mod batch_size;
-mod bucket;
-mod bucket_output;
-mod bucket_spill;
 mod codec;
-mod commit_markers;
 mod config;
 mod executor;
-mod explain;
-mod external_sort;
-mod idle_polling;
-mod joins;
 mod message_limit;
-mod placement;
-mod prepare;
-mod progress;
-mod python_parallelism;
-mod running_query;
+mod planning;
+mod protocol;
+mod runner;
 mod scheduler;
-mod scheduler_auth;
 mod scheduler_handle;
-mod semi_join_reduction;
-mod shard_writer;
+mod shards;
 mod shuffle;
-mod single_task;
-mod size_estimate;
-mod small_broadcasts;
-mod spare_slots;
-mod stage_metrics;
 mod stages;
 mod summary;
-mod task_attempts;
-mod task_failure;
 mod task_memory;
-mod task_runner;
 mod tuning;
-mod uncut;
 mod workarounds;
 
 use std::sync::Arc;
@@ -93,18 +70,20 @@ use sheaf_sql_planner::sql;
 use tokio::runtime::Handle;
 use tonic::service::Routes;
 
+pub use crate::protocol::stage_metrics::StageMetrics;
+use crate::protocol::task_failure::{FailureCause, TaskFailure};
+pub use crate::runner::explain::ExplainMode;
+pub use crate::runner::prepare::{PrepareQueryOptions, PreparedRows};
+pub use crate::scheduler::progress::{
+    QueryProgressSnapshot, QueryProgressTracker, QueryStageProgress, StageState, TaskMetricSummary,
+};
+pub use crate::scheduler::scheduler_auth::QueryWorker;
 use crate::shuffle::fetch::BlockFetcher;
 pub use crate::shuffle::fetch::{ShufflePeer, ShufflePeerConnector, shuffle_peer};
-use crate::task_failure::{FailureCause, TaskFailure};
 use crate::task_memory::MemoryMode;
 pub use crate::task_memory::QueryMemory;
 pub use executor::{ExecutorOptions, QueryExecutor};
-pub use explain::ExplainMode;
-pub use prepare::{PrepareQueryOptions, PreparedRows};
-pub use progress::{QueryProgressSnapshot, QueryProgressTracker, QueryStageProgress, StageState, TaskMetricSummary};
 pub use scheduler::{QueryScheduler, QuerySignal};
-pub use scheduler_auth::QueryWorker;
-pub use stage_metrics::StageMetrics;
 
 /// The coordinator's entry point for running distributed queries. Cheap to clone.
 #[derive(Clone)]

@@ -3,6 +3,11 @@
 //! It splits queries into stages, assigns tasks to the workers that poll, and tracks membership. The coordinator
 //! reports worker losses to it, so Ballista's own timeouts are disabled.
 
+mod placement;
+pub(crate) mod progress;
+pub(crate) mod scheduler_auth;
+mod task_attempts;
+
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -37,17 +42,17 @@ use tonic::service::Routes;
 
 use super::codec::SheafPhysicalCodec;
 use super::config;
-use super::progress::{self, QueryProgressTracker, StageState};
-use super::scheduler_auth::{ExcludedExecutors, GuardedScheduler, QueryWorker, QueryWorkerRegistry, RegisteredWorker};
 use crate::message_limit::MAX_MESSAGE_BYTES;
-use crate::placement::TaskPlacement;
-use crate::progress::graph::task_rows;
+use crate::protocol::stage_metrics::ReportedMetrics;
 use crate::scheduler_handle::SchedulerHandle;
-use crate::stage_metrics::ReportedMetrics;
 use crate::stages::StagePlanner;
-use crate::task_attempts::TaskAttempts;
-use crate::uncut::UncutPlanner;
+use crate::stages::uncut::UncutPlanner;
 use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
+use placement::TaskPlacement;
+use progress::graph::task_rows;
+use progress::{QueryProgressTracker, StageState};
+use scheduler_auth::{ExcludedExecutors, GuardedScheduler, QueryWorker, QueryWorkerRegistry, RegisteredWorker};
+use task_attempts::TaskAttempts;
 
 /// Capacity of the broadcast channels. A worker that lags behind still finds its tasks by polling.
 const CHANNEL_CAPACITY: usize = 1024;

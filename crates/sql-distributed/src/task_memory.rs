@@ -22,7 +22,7 @@ use sheaf_sql_planner::traversal::TreeTraversal;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::QueryWorker;
-use super::bucket::external_error;
+use crate::shards::bucket::external_error;
 
 /// The source of a worker's query memory, which is reserved while any task runs.
 pub trait QueryMemory: Send + Sync {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use datafusion::prelude::SessionContext;
 use sheaf_data_formats::database::scope::ExtractScope;
-use sheaf_data_formats::schema_workers::{InferenceContext, SchemaWorkers};
+use sheaf_data_formats::inference::schema_workers::{InferenceContext, SchemaWorkers};
 use sheaf_data_formats::table::OpenTable;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_model_spec::user_code::UserCodeRunner;

@@ -16,7 +16,7 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::batches::new_batch;
+use sheaf_data_formats::columns::batches::new_batch;
 use sheaf_data_formats::convert::{convert, default_parse_options};
 use sheaf_data_formats::types;
 use sheaf_errors::JobError;

@@ -8,8 +8,8 @@ mod spark;
 use std::collections::BTreeSet;
 
 use sheaf_data_formats::formats;
-use sheaf_data_formats::schema_workers::InferenceContext;
-use sheaf_data_formats::snapshot::FilterPlanner;
+use sheaf_data_formats::inference::schema_workers::InferenceContext;
+use sheaf_data_formats::lake::snapshot::FilterPlanner;
 use sheaf_data_formats::source::{DatasetSource, QueryTable, TableInferenceStats};
 use sheaf_data_formats::table::discovery::TableFiles;
 use sheaf_data_formats::table::listing::pin_files;

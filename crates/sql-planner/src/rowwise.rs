@@ -21,7 +21,7 @@ use datafusion::physical_expr::expressions::Column as PhysicalColumn;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, create_physical_expr};
 use datafusion::prelude::SessionContext;
-use sheaf_data_formats::batches::{cast_strict, new_batch, prepared_schema};
+use sheaf_data_formats::columns::batches::{cast_strict, new_batch, prepared_schema};
 use sheaf_data_formats::types;
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;

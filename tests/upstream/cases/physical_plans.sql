@@ -118,7 +118,7 @@ WHERE b.k <> 0 AND b.y > CASE WHEN b.y = -1 THEN b.y ELSE a.y END;
 -- case: sort_merge_filter_without_columns
 -- A sort-merge join takes a filter that reads no column to be true.
 -- Upstream: no report found
--- workaround: crates/sql-distributed/src/joins.rs
+-- workaround: crates/sql-distributed/src/planning/joins.rs
 -- set: datafusion.optimizer.prefer_hash_join = false
 -- set: datafusion.execution.target_partitions = 2
 -- actual: 4
@@ -128,7 +128,7 @@ SELECT count(*) FROM items FULL JOIN events ON items.k = events.k AND x < NULL;
 -- case: sort_merge_filter_on_non_nullable_column
 -- A sort-merge outer join fails if its filter reads a non-nullable column.
 -- Upstream: no report found; related: apache/datafusion#21197
--- workaround: crates/sql-distributed/src/joins.rs
+-- workaround: crates/sql-distributed/src/planning/joins.rs
 -- set: datafusion.optimizer.prefer_hash_join = false
 -- set: datafusion.execution.target_partitions = 2
 -- actual: error: declared as non-nullable

@@ -17,7 +17,7 @@ use tonic::Status;
 use super::lock;
 use super::loop_outbox::LoopOutbox;
 use crate::cache::ShardCache;
-use crate::split_partial::SplitPartial;
+use crate::compute_result::split_partial::SplitPartial;
 
 /// The partials of the latest step of one stage.
 #[derive(Default)]

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::lock;
-use crate::value_batches::batch_values;
+use crate::exchange::value_batches::batch_values;
 
 /// The queue of each receiver. Dropping the outbox ends their streams.
 #[derive(Default)]
@@ -68,7 +68,7 @@ mod tests {
     use sheaf_proto::v1::BlockValue;
 
     use super::*;
-    use crate::value_batches::ValueAssembler;
+    use crate::exchange::value_batches::ValueAssembler;
 
     #[test]
     fn a_stream_resumes_at_any_message_that_is_not_released() {

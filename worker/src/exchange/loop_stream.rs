@@ -11,7 +11,7 @@ use tonic::{Status, Streaming};
 
 use super::lock;
 use super::peers::PeerDirectory;
-use crate::value_batches::ValueAssembler;
+use crate::exchange::value_batches::ValueAssembler;
 
 /// A stream that is opened on first use, and resumed if its connection breaks.
 pub(crate) struct LoopStream {

@@ -10,13 +10,16 @@
 //! | `relay.rs` | fetches a broadcast in pieces from other workers |
 //! | `service.rs` | the gRPC service that other workers call |
 
+pub(crate) mod fetch;
 mod held_partials;
 mod loop_outbox;
 mod loop_stream;
+pub(crate) mod owner_cache;
 mod partial_stream;
 mod peers;
 mod relay;
 mod service;
+pub(crate) mod value_batches;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

@@ -7,12 +7,13 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use sheaf_cluster_runtime::connect::ClusterChannel;
-use sheaf_proto::v1::{self, peer_service_client::PeerServiceClient};
+use sheaf_proto::v1;
+use sheaf_proto::v1::peer_service_client::PeerServiceClient;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
 
-use crate::value_batches::ValueAssembler;
+use crate::exchange::value_batches::ValueAssembler;
 
 /// One piece per requested range, which is `None` if the partition is empty.
 pub(crate) type FetchedPieces = Vec<Option<Bytes>>;

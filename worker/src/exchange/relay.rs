@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use tracing::debug;
 
 use super::{WorkerExchange, lock};
-use crate::fetch;
+use crate::exchange::fetch;
 
 /// The number of leading bytes of a value that come directly from the coordinator, together with its size.
 const HEAD_BYTES: u64 = 16 << 10;

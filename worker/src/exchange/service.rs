@@ -13,8 +13,8 @@ use sheaf_proto::v1::{self, BlockValue};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{ExchangeEndpoint, HeldPartials, WorkerExchange, lock};
+use crate::exchange::value_batches::batch_values;
 use crate::metrics::WorkerMetrics;
-use crate::value_batches::batch_values;
 
 /// Serves the current [`WorkerExchange`].
 #[derive(Clone)]

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use sheaf_cluster_requests::inspection_task::INSPECTION_TASK_KIND;
 use sheaf_data_formats::database::process::{EXTRACTION_TASK_KIND, run_extraction};
-use sheaf_data_formats::schema_tasks::TASK_PROTOCOL;
+use sheaf_data_formats::inference::schema_tasks::TASK_PROTOCOL;
 use sheaf_data_formats::task_dispatch::execute_with;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sheaf_cluster_providers::ManagedCluster;
 use sheaf_cluster_runtime::connect::FailoverOptions;
-use sheaf_coordinator::dead_jobs::end_jobs_of_cluster;
+use sheaf_coordinator::jobs::dead_jobs::end_jobs_of_cluster;
 use sheaf_data_storage::stores::is_remote;
 use sheaf_proto::v1;
 use tokio::time::timeout;

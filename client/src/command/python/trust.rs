@@ -3,7 +3,7 @@
 //! The user's own job file is trusted, and so is a model that was trained in a store on this machine. A running cluster
 //! enforces its own permissions, so for its jobs the flag only confirms that imported code is meant to run.
 
-use sheaf_coordinator::validate::baseline::qualified_reference;
+use sheaf_coordinator::jobs::validate::baseline::qualified_reference;
 use sheaf_job_spec::Job;
 use sheaf_model_registry::models::ModelRecord;
 

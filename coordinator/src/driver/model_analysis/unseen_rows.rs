@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sheaf_data_features::training_profile::seen_rows::{self, OverlapReview, RowOverlap};
+use sheaf_data_features::statistics::training_profile::seen_rows::{self, OverlapReview, RowOverlap};
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;

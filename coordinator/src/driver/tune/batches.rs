@@ -12,14 +12,14 @@ use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sheaf_data_features::pipeline::FeaturePipeline;
-use sheaf_data_features::target::TargetSpec;
+use sheaf_data_features::roles::target::TargetSpec;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::{Job, TrainSpec};
 use sheaf_learn::algorithms::gradient_boosting::metric_to_validation_loss;
 use sheaf_learn::algorithms::penalty_grid;
 use sheaf_learn::registry;
 use sheaf_learn::search::{SearchMethod, SearchRound, SearchTrial};
-use sheaf_learn_trees::trial_pruning;
+use sheaf_learn_trees::training::trial_pruning;
 use sheaf_model_spec::user_code::list_raw_columns;
 use tokio::sync::OnceCell;
 
@@ -29,7 +29,7 @@ use crate::driver::JobDriver;
 use crate::driver::evaluation_requests::EvaluationData;
 use crate::driver::holdout::{HoldoutEvaluator, HoldoutResult};
 use crate::driver::stage_runner::{RunnerPlacement, StageRunner};
-use crate::stage_timings::StageTimings;
+use crate::stages::stage_timings::StageTimings;
 
 /// The maximum number of trials in a batch.
 const MAX_TRIALS_PER_BATCH: usize = 32;

@@ -11,7 +11,7 @@ mod saved_values;
 pub mod stacking;
 
 use serde::{Deserialize, Serialize};
-use sheaf_data_features::target::TargetSpec;
+use sheaf_data_features::roles::target::TargetSpec;
 use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::{FOLDS, Job, TuneSpec};
@@ -28,7 +28,7 @@ use super::evaluation_requests::EvaluationData;
 use super::folds::FoldResults;
 use super::stage_runner::MAX_CONCURRENT_RUNNERS;
 use super::{JobDriver, OpenPhase, checkpoint};
-use crate::validate::task_of;
+use crate::jobs::validate::task_of;
 
 /// The outcome of a hyperparameter search.
 #[derive(Serialize, Deserialize)]

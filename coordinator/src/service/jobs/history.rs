@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::lookup;
 use crate::access::Caller;
 use crate::context::CoordinatorContext;
-use crate::job_activity::{JobDocuments, add_wait_reason, build_activity, build_overview, state_name};
+use crate::jobs::job_activity::{JobDocuments, add_wait_reason, build_activity, build_overview, state_name};
 use crate::tenancy::{can_view, require_any_role};
 use crate::wire::{internal_status, parse_json, to_json, unavailable_status};
 

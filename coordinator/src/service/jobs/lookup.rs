@@ -12,8 +12,8 @@ use tonic::Status;
 use super::unavailable_status;
 use crate::access::Caller;
 use crate::context::CoordinatorContext;
-use crate::job_activity::state_name;
-use crate::query_registry::is_query_id;
+use crate::jobs::job_activity::state_name;
+use crate::monitoring::query_registry::is_query_id;
 use crate::tenancy::can_view;
 
 /// The maximum number of jobs listed in the error for an ambiguous prefix.

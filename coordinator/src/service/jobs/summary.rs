@@ -12,9 +12,9 @@ use tonic::Status;
 
 use super::{fail_kind_to_proto, internal_status, waiting_reason};
 use crate::context::CoordinatorContext;
-use crate::fleet_status::job_account;
-use crate::job_activity::state_name;
-use crate::program_usage::ProgramAction;
+use crate::jobs::job_activity::state_name;
+use crate::monitoring::fleet_status::job_account;
+use crate::monitoring::program_usage::ProgramAction;
 use crate::tenancy;
 use crate::wire::serialize_result;
 

@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::context::{CoordinatorContext, stopping_status};
 use crate::driver::timing_report::summarize_timings;
 use crate::event_loop::LoopInput;
-use crate::stage_timings::StageTimings;
+use crate::stages::stage_timings::StageTimings;
 
 /// Fills in the protobuf fields `times` (per phase and worker) and `work` (a JSON summary of the timings).
 ///
@@ -29,7 +29,7 @@ pub async fn add_timings(context: &CoordinatorContext, job: &JobId, summary: &mu
 
 /// Returns one breakdown of the time spent in a phase for each worker.
 fn to_time_splits(phase: &str, timings: &StageTimings) -> Vec<v1::TimeSplit> {
-    let split = |(worker, worker_timings): (&u64, &crate::stage_timings::WorkerStageTimings)| v1::TimeSplit {
+    let split = |(worker, worker_timings): (&u64, &crate::stages::stage_timings::WorkerStageTimings)| v1::TimeSplit {
         phase: phase.to_owned(),
         worker: *worker,
         read_ns: worker_timings.read_ns,

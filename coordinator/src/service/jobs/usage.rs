@@ -11,8 +11,10 @@ use super::summary::JobSummarizer;
 use crate::access::{self, Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::fleet_status::{format_month, hide_private_log, idle_account, job_account, namespace_account, usage_to_proto};
-use crate::program_usage::group_actions;
+use crate::monitoring::fleet_status::{
+    format_month, hide_private_log, idle_account, job_account, namespace_account, usage_to_proto,
+};
+use crate::monitoring::program_usage::group_actions;
 use crate::replicated_state::ReplicatedJobs;
 use crate::tenancy;
 use crate::wire::{internal_status, unavailable_status};

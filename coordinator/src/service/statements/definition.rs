@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use sheaf_data_formats::delta::local_times;
-use sheaf_data_formats::delta::maintenance::read_properties;
-use sheaf_data_formats::delta::properties::normalize;
-use sheaf_data_formats::delta::write::is_table;
+use sheaf_data_formats::lake::delta::local_times;
+use sheaf_data_formats::lake::delta::maintenance::read_properties;
+use sheaf_data_formats::lake::delta::properties::normalize;
+use sheaf_data_formats::lake::delta::write::is_table;
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};

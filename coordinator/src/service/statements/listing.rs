@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
-use sheaf_data_formats::delta::history::read_detail;
-use sheaf_data_formats::delta::maintenance::read_properties;
-use sheaf_data_formats::iceberg::list_catalog_tables;
+use sheaf_data_formats::lake::delta::history::read_detail;
+use sheaf_data_formats::lake::delta::maintenance::read_properties;
+use sheaf_data_formats::lake::iceberg::list_catalog_tables;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::sql_script::statements::{ObjectKind, ShowStatement};
 use sheaf_sql_planner::sql::spark::describe_type;

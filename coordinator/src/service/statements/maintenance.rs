@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use sheaf_cluster_requests::job_request::JobRequest;
-use sheaf_data_formats::delta::commit::DeltaWriteOptions;
-use sheaf_data_formats::delta::maintenance::{change_properties, restore, vacuum_table};
-use sheaf_data_formats::delta::vacuum;
+use sheaf_data_formats::lake::delta::commit::DeltaWriteOptions;
+use sheaf_data_formats::lake::delta::maintenance::{change_properties, restore, vacuum_table};
+use sheaf_data_formats::lake::delta::vacuum;
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;

@@ -22,7 +22,7 @@ pub use self::runner::{StatementOutcome, StatementRequest};
 use crate::catalog::is_declared;
 use crate::catalog::state::statement_error;
 use crate::context::CoordinatorContext;
-use crate::submit::SubmitLocks;
+use crate::jobs::submit::SubmitLocks;
 
 /// Returns the statement of a request. The planner rejects anything else that is no query.
 pub fn parse_statement(sql: &str, may_change: bool) -> Option<CatalogStatement> {

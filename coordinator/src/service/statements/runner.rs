@@ -23,8 +23,8 @@ use crate::catalog::resolve_in_catalog;
 use crate::catalog::state::{CatalogState, DirectoryClaim, qualify};
 use crate::catalog::warehouse::{Warehouse, new_claim};
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
-use crate::program_usage::ProgramAction;
-use crate::submit::{SubmitLocks, SubmitOptions, submit};
+use crate::jobs::submit::{SubmitLocks, SubmitOptions, submit};
+use crate::monitoring::program_usage::ProgramAction;
 use crate::tenancy;
 
 /// A statement with its sender.

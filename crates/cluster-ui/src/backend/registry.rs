@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use sheaf_cluster_runtime::connect::ClusterChannel;
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_model_registry::models::{AliasChange, AliasChangeReason, ModelRecord};
 use sheaf_model_registry::observation::{MonitoringObservation, ObservationLog};
 use sheaf_proto::v1::model_service_client::ModelServiceClient;

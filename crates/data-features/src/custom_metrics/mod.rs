@@ -17,9 +17,9 @@ use sheaf_table_spec::SqlQuery;
 use crate::encoding::metric_term::{MetricTerm, TermInput};
 use crate::encoding::{AuxiliaryColumn, EncodingSpec};
 use crate::features::{FeatureType, expression};
-use crate::fitted_pipeline::FeaturePipeline;
+use crate::fitted::fitted_pipeline::FeaturePipeline;
+use crate::fitted::scorer_spec::ScorerSpec;
 use crate::roles;
-use crate::scorer_spec::ScorerSpec;
 
 /// A job's custom metrics, planned against the columns that its `prepare` query produces.
 #[derive(Debug, Clone, Default)]

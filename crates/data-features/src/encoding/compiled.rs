@@ -12,7 +12,7 @@ use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Decimal128Type, FieldRef, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
-use sheaf_data_formats::batches::as_string_dictionary;
+use sheaf_data_formats::columns::batches::as_string_dictionary;
 use sheaf_data_shards::ranking_groups;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, ShardRowLayout};
@@ -21,6 +21,7 @@ use sheaf_numeric::hash::{ValueHasher, time_id};
 
 use crate::encoding::auxiliary::CompiledAuxiliaryColumn;
 use crate::encoding::numeric_column::encode_numeric;
+use crate::encoding::prepared::PreparedShard;
 use crate::encoding::row_fingerprints::SketchLookup;
 use crate::encoding::row_labels::describe_row;
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
@@ -31,10 +32,9 @@ use crate::features::distinct::{distinct_keys, distinct_strings};
 use crate::features::expression::{self, CompiledExpression};
 use crate::features::run::{self, CompiledOp};
 use crate::features::{FeatureType, FitError};
-use crate::prepared::PreparedShard;
-use crate::ranking_checks::{check_groups_not_split, group_numbers};
+use crate::roles::ranking_checks::{check_groups_not_split, group_numbers};
+use crate::roles::target::transform_value;
 use crate::split::{SplitAssignment, SplitPermutation, group_by_split};
-use crate::target::transform_value;
 
 /// A compiled [`EncodingSpec`], which can be shared between threads.
 pub struct CompiledEncoding {

@@ -15,8 +15,8 @@ use crate::encoding::{EncodingSpec, ModelPredictor, column_reader};
 use crate::features::column_types::{cast_to, to_f64};
 use crate::features::expression::{self, CompiledExpression};
 use crate::features::{FeatureType, FitError};
-use crate::scorer_spec::ScorerSpec;
-use crate::target::TargetSpec;
+use crate::fitted::scorer_spec::ScorerSpec;
+use crate::roles::target::TargetSpec;
 
 /// The source of a column that a term refers to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type};
 use sheaf_learn_core::shard::{EncodedColumn, F32Column};
 
-use crate::column_buffer::collect_column;
 use crate::features::FeatureType;
+use crate::features::column_buffer::collect_column;
 use crate::features::column_types::to_f64;
 use crate::split::SplitPermutation;
 

@@ -20,11 +20,11 @@ use sheaf_model_spec::task::{OutputColumn, OutputKind, PredictionTask};
 
 use super::declared_columns::{list_declared_fields, read_declared_columns};
 use super::{CompiledEncoding, EncodingSpec};
+use crate::encoding::prepared::PreparedShard;
 use crate::features::canonical_string::parse_scalar;
 use crate::features::{FeatureType, FitError};
-use crate::fitted_pipeline::FeaturePipeline;
-use crate::prepared::PreparedShard;
-use crate::target::{TargetKind, TargetSpec};
+use crate::fitted::fitted_pipeline::FeaturePipeline;
+use crate::roles::target::{TargetKind, TargetSpec};
 
 /// Returns the prediction columns that every model of a task writes. `class_type` is the type of a predicted class, and
 /// `classes` names the classes that get a probability column of their own.

@@ -11,8 +11,8 @@ use sheaf_learn_core::sparse_entry::unpack_entry;
 use super::OutputSource;
 use super::compiled::CompiledEncoding;
 use super::numeric_column::encode_f64;
+use crate::encoding::prepared::PreparedShard;
 use crate::features::FitError;
-use crate::prepared::PreparedShard;
 use crate::split::{SplitAssignment, SplitPermutation, group_by_split};
 
 /// The encoded parts of the current shard. See [`super::EncodingSpec::is_row_wise`] for the shards that can have several.

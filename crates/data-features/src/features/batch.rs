@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
-use sheaf_data_formats::batches::as_string_dictionary;
+use sheaf_data_formats::columns::batches::as_string_dictionary;
 
 use crate::features::column_types::cast_to;
 use crate::features::{FeatureType, FitError};

@@ -15,7 +15,7 @@ use arrow::datatypes::{
     UInt16Type, UInt32Type, UInt64Type,
 };
 use chrono::{NaiveDate, NaiveDateTime};
-use sheaf_data_formats::batches::as_string_dictionary;
+use sheaf_data_formats::columns::batches::as_string_dictionary;
 use sheaf_data_formats::types::UTC;
 pub(crate) use sheaf_table_spec::feature_type::canonical_float;
 

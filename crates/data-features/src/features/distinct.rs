@@ -6,7 +6,7 @@ use arrow::compute::{cast, take};
 use arrow::datatypes::{
     DataType, Date32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type,
 };
-use sheaf_data_formats::batches::as_string_dictionary;
+use sheaf_data_formats::columns::batches::as_string_dictionary;
 use sheaf_learn_core::interner::StringInterner;
 use sheaf_learn_core::shard::NULL;
 

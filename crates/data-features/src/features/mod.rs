@@ -6,6 +6,7 @@
 pub(crate) mod bag_of_words;
 pub(crate) mod batch;
 pub(crate) mod canonical_string;
+pub(crate) mod column_buffer;
 pub(crate) mod column_types;
 pub(crate) mod date_parts;
 pub(crate) mod distinct;

@@ -10,7 +10,7 @@ use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use sheaf_data_formats::batches::BATCH_ROWS;
+use sheaf_data_formats::columns::batches::BATCH_ROWS;
 use sheaf_errors::UserCodeError;
 use sheaf_job_spec::features::python::{PythonFunction, PythonOp};
 use sheaf_model_spec::user_code::UserCodeRunner;

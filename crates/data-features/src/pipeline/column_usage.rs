@@ -12,8 +12,7 @@ use sheaf_table_spec::feature_type::type_name;
 
 use crate::encoding::{EncodedOutput, EncodingSpec};
 use crate::pipeline::{fit_statistics, is_encodable};
-use crate::roles::PANDAS_INDEX_ROLE;
-use crate::target;
+use crate::roles::{PANDAS_INDEX_ROLE, target};
 
 /// The roles whose columns are read even if no feature depends on them.
 const REQUIRED_ROLES: &[&str] =

@@ -20,7 +20,7 @@ use sheaf_learn_statistics::moments::{ColumnMoments, MomentsOutput};
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate, find_label_columns};
 use crate::features::{FeatureType, FitError, FittedStep};
 use crate::pipeline::{FitPrecondition, FitRequest, PipelineFitter};
-use crate::target::{self, TargetKind};
+use crate::roles::target::{self, TargetKind};
 
 /// Maximum number of distinct values in a split column.
 const MAX_SPLIT_VALUES: u64 = 1_000;

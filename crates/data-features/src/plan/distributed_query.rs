@@ -19,7 +19,7 @@ use sheaf_sql_planner::sql::{self, PlannedQuery, QueryShape};
 
 use super::shard_size::{InputSize, shard_rows};
 use super::{check_key, column_specs, warnings};
-use crate::ranking_checks::check_column;
+use crate::roles::ranking_checks::check_column;
 
 /// Validates a query down to its physical plan, and returns the plan of its dataset.
 pub(super) async fn plan(

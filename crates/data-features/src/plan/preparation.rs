@@ -33,7 +33,7 @@ use std::sync::Arc;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
 use sheaf_data_formats::database::query::is_database_table;
-use sheaf_data_formats::delta::local_times;
+use sheaf_data_formats::lake::delta::local_times;
 use sheaf_data_formats::source::{DatasetSource, LoadUnit, StoredView};
 use sheaf_data_formats::table::{OpenTable, planning_schema, row_position, snapshot_table};
 use sheaf_data_formats::text::estimate_parsed_bytes;

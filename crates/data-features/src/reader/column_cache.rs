@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use sheaf_data_formats::batches::{BATCH_ROWS, new_batch_with_dictionaries};
+use sheaf_data_formats::columns::batches::{BATCH_ROWS, new_batch_with_dictionaries};
 use sheaf_data_formats::source::DatasetSource;
 use sheaf_data_shards::loader::UnitLoader;
 use sheaf_data_storage::stores::metadata_cache::{ContentKey, InputCache};
 
 use crate::encoding::EncodingSpec;
-use crate::prepared::PreparedShard;
+use crate::encoding::prepared::PreparedShard;
 
 /// The number of short load units up to which reading them again takes no noticeable time.
 const MAX_UNCACHED_UNITS: usize = 64;

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use arrow::datatypes::Schema;
 
 use crate::features::FeatureOp;
-use crate::fitted_pipeline::FeaturePipeline;
+use crate::fitted::fitted_pipeline::FeaturePipeline;
 
 /// The id of the one feature step of an imported model.
 pub const IMPORT_STEP: &str = "import";

@@ -6,7 +6,7 @@ use sheaf_job_spec::Job;
 use sheaf_sql_planner::sql::select_all_sql;
 use sheaf_table_spec::{CsvOptions, LabelUse, ScoringInput, TrainingTable};
 
-use crate::fitted_pipeline::FeaturePipeline;
+use crate::fitted::fitted_pipeline::FeaturePipeline;
 
 /// Marks a job as one that prepares rows for a model to score. `read_options` specifies how the tables were read in
 /// training, and `features` holds the name and type name of each prepared column that the model depends on.

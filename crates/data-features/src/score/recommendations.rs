@@ -17,7 +17,7 @@ use sheaf_model_spec::matrix_side::MatrixSide;
 use crate::encoding::{ColumnReader, column_reader};
 use crate::features::FitError;
 use crate::features::distinct::distinct_keys;
-use crate::scorer_spec::ScorerSpec;
+use crate::fitted::scorer_spec::ScorerSpec;
 
 /// The number of list elements per batch.
 const BATCH_ELEMENTS: usize = 1 << 19;

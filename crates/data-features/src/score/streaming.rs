@@ -12,7 +12,7 @@ use arrow::compute::{concat_batches, take_arrays};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::DataFusionError;
 use datafusion::prelude::SessionContext;
-use sheaf_data_formats::batches::prepared_schema;
+use sheaf_data_formats::columns::batches::prepared_schema;
 use sheaf_data_formats::convert::default_parse_options;
 use sheaf_data_formats::types;
 use sheaf_data_storage::error::DataError;
@@ -32,7 +32,7 @@ use self::input_columns::{InputColumns, flat_schema, sql_type, unflattened_prepa
 pub use self::whole_table::WholeTable;
 use super::{CompiledScorer, ScorerSpec, pipeline_features};
 use crate::features::FitError;
-use crate::skew::SkewCounts;
+use crate::fitted::skew::SkewCounts;
 
 /// Scores Arrow batches that the caller supplies. It can be shared between threads.
 pub struct StreamingScorer {

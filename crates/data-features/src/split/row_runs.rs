@@ -3,7 +3,7 @@
 //! Grouping rows by split leaves most training rows next to their neighbors. A run of consecutive rows is copied with
 //! one move of a fixed size, whose excess the next run overwrites, so that no branch depends on the length of a run.
 
-use crate::column_buffer::allocate_column;
+use crate::features::column_buffer::allocate_column;
 
 /// The number of values in one move. Longer runs are divided.
 const MAX_RUN_ROWS: usize = 8;

@@ -21,11 +21,11 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, Int64Type, Schema};
 use datafusion::logical_expr::LogicalPlan;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
-use sheaf_data_formats::delta::{DeltaLayout, read_snapshot, write};
-use sheaf_data_formats::snapshot::TableSnapshot;
+use sheaf_data_formats::lake::delta::{DeltaLayout, read_snapshot, write};
+use sheaf_data_formats::lake::snapshot::TableSnapshot;
+use sheaf_data_formats::lake::write_scope::{FileRewrite, WriteScope};
 use sheaf_data_formats::table::row_position::first_position;
 use sheaf_data_formats::types;
-use sheaf_data_formats::write_scope::{FileRewrite, WriteScope};
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_data_shards::query::QueryRequest;
@@ -47,8 +47,8 @@ pub use self::queries::AffectedFiles;
 use self::queries::{CANDIDATE_FILES, CHANGED_FILES, ClauseGroup, GENERATED_PREFIX, GeneratedQuery, ResolvedChange};
 pub use self::replace_where::expand_replace_where;
 use crate::plan::plan;
+use crate::plan::write_scope::{WritingJob, list_tables};
 use crate::reader::ShardReader;
-use crate::write_scope::{WritingJob, list_tables};
 
 const SOURCE: &str = "statement__source";
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema};
-use sheaf_data_formats::delta::write::read_layout;
+use sheaf_data_formats::lake::delta::write::read_layout;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::ErrorKind;
@@ -16,7 +16,7 @@ use sheaf_sql_planner::partition_filter::PartitionSelection;
 use sheaf_sql_planner::sql::select_all_sql;
 use sheaf_table_spec::{PREPARED, SqlQuery, TableFormat, TableSpec, WriteMode, WriteOptions};
 
-use crate::write_scope::WritingJob;
+use crate::plan::write_scope::WritingJob;
 
 /// The source of the generated statement, by which its planner recognizes it.
 pub(super) const CHECKED_ROWS: &str = "statement__checked_rows";

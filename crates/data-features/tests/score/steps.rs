@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, ListBuilder, StringArray, StringBuilder};
 use arrow::record_batch::RecordBatch;
+use sheaf_data_features::encoding::prepared::PreparedShard;
 use sheaf_data_features::encoding::{CompiledEncoding, EncodingSpec};
 use sheaf_data_features::features::FitError;
-use sheaf_data_features::prepared::PreparedShard;
 use sheaf_job_spec::features::STEPS;
 use sheaf_job_spec::file::{JobOverrides, JobSource, read, render};
 use sheaf_job_spec::{FeatureStep, Job};

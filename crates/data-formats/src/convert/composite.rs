@@ -12,7 +12,8 @@ use serde_json::Value;
 use sheaf_errors::suggest::closest_name;
 
 use super::{ConversionError, convert_values, default_parse_options, format_value};
-use crate::{nested, types};
+use crate::columns::nested;
+use crate::types;
 
 /// Converts a nested Arrow array to the composite type `to`.
 pub(super) fn convert_nested(column: &str, array: &ArrayRef, to: &DataType) -> Result<ArrayRef, ConversionError> {

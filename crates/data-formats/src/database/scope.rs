@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use super::process::{EXTRACTION_TASK_KIND, ExtractionTask, StoredExtract, choose_directory, remove_directory};
 use super::query::{DatabaseQuery, is_database_table};
-use crate::schema_workers::InferenceContext;
+use crate::inference::schema_workers::InferenceContext;
 
 /// The directory of the extracts that are not among a job's temporary files, relative to the store.
 pub const EXTRACTS_DIR: &str = "extracts";

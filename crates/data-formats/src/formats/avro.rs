@@ -11,8 +11,8 @@ use arrow::datatypes::{DataType, Int64Type, Schema};
 use arrow_avro::reader::ReaderBuilder;
 
 use super::{BATCH_ROWS, BatchIterator, FileInput, RowFormat, WARNINGS_KEY};
-use crate::batches::cast_strict;
-use crate::type_widening::{self, MAX_EXACT_INTEGER};
+use crate::columns::batches::cast_strict;
+use crate::columns::type_widening::{self, MAX_EXACT_INTEGER};
 use crate::types;
 pub(super) use framing::SYNC_MARKER_BYTES;
 use framing::{BlockPosition, FramedInput};

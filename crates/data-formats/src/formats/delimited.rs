@@ -10,7 +10,7 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
 
 use super::{FileFormat, drop_empty_files};
-use crate::schema_workers::InferenceContext;
+use crate::inference::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::text::{self, schema_hints};

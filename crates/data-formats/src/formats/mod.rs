@@ -36,8 +36,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use crate::batches::cast_strict;
-use crate::schema_workers::InferenceContext;
+use crate::columns::batches::cast_strict;
+use crate::inference::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats};
 use crate::text;

@@ -20,7 +20,7 @@ use arrow::datatypes::Schema;
 use orc_rust::projection::ProjectionMask;
 
 use super::{BatchIterator, FileInput, RangeReader, RowFormat};
-use crate::batches::new_batch;
+use crate::columns::batches::new_batch;
 use footer::OrcFooter;
 use temporal::TemporalDecoder;
 

@@ -10,8 +10,8 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::FileFormat;
+use crate::inference::schema_workers::InferenceContext;
 use crate::parquet_file::{FooterSummary, ParquetFile, check_unmarked_text};
-use crate::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{MergedSchema, OpenTable, TableFileStats, TablePartitions, merge_schemas};
 use crate::types::{self, ColumnSpec};

@@ -9,7 +9,7 @@ use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::schema_inference::infer_table;
 use super::{FileFormat, RowFormat, drop_empty_files};
-use crate::schema_workers::InferenceContext;
+use crate::inference::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::text::schema_hints;

@@ -20,9 +20,10 @@ use sheaf_table_spec::TableFormat;
 
 use super::avro::{SYNC_MARKER_BYTES, measure_header};
 use super::{FileBytes, RowFormat, UNTYPED_KEY, WARNINGS_KEY, file_format, json, read_raw_batches, value_parse_options};
-use crate::schema_tasks::{FilePass, InputError, RangeSummary, read_partial_record};
+use crate::columns::vectors;
+use crate::inference::schema_tasks::{FilePass, InputError, RangeSummary, read_partial_record};
 use crate::text::{DetectedDecoding, MAX_COLUMNS, TypeInference, is_long_integer};
-use crate::{types, vectors};
+use crate::types;
 
 /// The extensions of compressed files, which cannot be read from the middle.
 const COMPRESSED_EXTENSIONS: [&str; 5] = [".gz", ".zst", ".bz2", ".xz", ".zip"];

@@ -12,11 +12,11 @@ use sheaf_table_spec::{CsvOptions, DateOrder, TableFormat};
 
 use super::row_summary::{RowColumnSummary, RowSchemaPass, TextValueSummary, TypeEvidence};
 use super::{RowFormat, value_parse_options};
-use crate::inference_cache::{self, InferenceCache};
-use crate::schema_tasks::TaskRunner;
-use crate::schema_workers::InferenceContext;
+use crate::columns::type_widening::{ColumnTypes, ValueRange, common_type, settle_type};
+use crate::inference::inference_cache::{self, InferenceCache};
+use crate::inference::schema_tasks::TaskRunner;
+use crate::inference::schema_workers::InferenceContext;
 use crate::text::{FileReadings, MAX_COLUMNS, SchemaHints, infer_date_order};
-use crate::type_widening::{ColumnTypes, ValueRange, common_type, settle_type};
 use crate::types::{self, ColumnSpec};
 
 /// The type name of a column of numeric arrays.

@@ -8,7 +8,7 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::FileFormat;
-use crate::schema_workers::InferenceContext;
+use crate::inference::schema_workers::InferenceContext;
 use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::types::{self, ColumnSpec};

@@ -16,7 +16,7 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::ColumnChunkMetaData;
 
 use super::run_length::RunDecoder;
-use crate::batches::BATCH_ROWS;
+use crate::columns::batches::BATCH_ROWS;
 
 /// Reads one column chunk.
 pub(super) struct ByteColumnReader {

@@ -6,9 +6,9 @@ use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::file::statistics::Statistics;
 use serde::{Deserialize, Serialize};
 
-use crate::batches::DAY_NS;
+use crate::columns::batches::DAY_NS;
+use crate::columns::type_widening::{MAX_EXACT_INTEGER, ValueRange};
 use crate::parquet_file::{ParquetFile, find_leaves};
-use crate::type_widening::{MAX_EXACT_INTEGER, ValueRange};
 use crate::types::{self, ColumnSpec};
 
 /// The exact statistics of one column, over all files.

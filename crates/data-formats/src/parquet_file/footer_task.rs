@@ -14,8 +14,8 @@ use sheaf_data_storage::stores::StoreRegistry;
 use super::footer::FOOTER_PREFETCH_BYTES;
 use super::large_footer::encode_sample;
 use super::{ParquetFile, read_error};
+use crate::inference::schema_tasks::SchemaTask;
 use crate::parquet_file::footer_stats::FooterStats;
-use crate::schema_tasks::SchemaTask;
 
 /// Reads the footer of one file.
 #[derive(Serialize, Deserialize)]

@@ -17,9 +17,9 @@ use sheaf_data_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_data_storage::stores::StoreRegistry;
 
 use super::{ParquetFile, read_error};
+use crate::inference::schema_tasks::{SchemaTask, TaskRunner};
+use crate::inference::schema_workers::InferenceContext;
 use crate::parquet_file::footer_stats::FooterStats;
-use crate::schema_tasks::{SchemaTask, TaskRunner};
-use crate::schema_workers::InferenceContext;
 
 /// The size above which a footer is read by a worker.
 const MAX_LOCAL_FOOTER_BYTES: usize = 1 << 20;

@@ -14,7 +14,7 @@ use parquet::basic::{ConvertedType, Type as PhysicalType};
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::file::statistics::Statistics;
 
-use crate::legacy_calendar::{
+use crate::columns::legacy_calendar::{
     DAY_SECONDS, GREGORIAN_START, JAVA_ZONES_START, find_java_offset, find_utc_offset, julian_lag, parse_java_zone,
 };
 

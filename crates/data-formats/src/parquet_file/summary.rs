@@ -17,11 +17,11 @@ use sheaf_data_storage::stores::metadata_cache::ContentKey;
 
 use super::large_footer::{decode_sample, open_for_planning};
 use super::{FooterTask, ParquetFile};
+use crate::columns::type_widening::ValueRange;
+use crate::inference::schema_tasks::TaskRunner;
+use crate::inference::schema_workers::InferenceContext;
 use crate::parquet_file::footer_stats::{ColumnSummary, FooterStats};
-use crate::schema_tasks::TaskRunner;
-use crate::schema_workers::InferenceContext;
 use crate::source::LoadUnit;
-use crate::type_widening::ValueRange;
 use crate::types::{self, ColumnSpec};
 
 /// The memory limit of the sample: about 500 footers of 30 columns and one row group.

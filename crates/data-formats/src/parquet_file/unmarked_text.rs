@@ -13,7 +13,7 @@ use sheaf_data_storage::pin::PinnedFile;
 use super::chunks::FetchedChunks;
 use super::large_footer::open_for_planning;
 use super::{ParquetFile, corrupt_file_error, find_leaves};
-use crate::schema_workers::InferenceContext;
+use crate::inference::schema_workers::InferenceContext;
 use crate::types::{self, ColumnSpec};
 
 /// The maximum number of files in the sample, and of row groups in each.

@@ -10,8 +10,8 @@ use arrow::datatypes::{DataType, Field, Fields};
 use parquet::arrow::{PARQUET_FIELD_ID_META_KEY, parquet_to_arrow_schema};
 use sheaf_data_storage::read_transform::ParquetRewrite;
 
+use crate::lake::snapshot::SnapshotField;
 use crate::parquet_file::{ParquetFile, name_dropped_field};
-use crate::snapshot::SnapshotField;
 use crate::types;
 
 /// The mapping of the files that have one Parquet schema.

@@ -14,8 +14,8 @@ use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::listing::ListedObjects;
 use super::spark_listing;
-use crate::iceberg;
-use crate::table_logs::{self, LoggedTable, TableLogKind};
+use crate::lake::iceberg;
+use crate::lake::table_logs::{self, LoggedTable, TableLogKind};
 use crate::text::zip_archive::{find_data_file, is_documentation};
 use magic_bytes::detect_by_content;
 use unsupported::find_unsupported;

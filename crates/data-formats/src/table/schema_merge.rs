@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
 
-use crate::type_widening::{ColumnTypes, ValueRange, common_type, settle_type};
+use crate::columns::type_widening::{ColumnTypes, ValueRange, common_type, settle_type};
 use crate::types::{self, ColumnSpec};
 
 /// The union of the columns of all files.

@@ -21,11 +21,11 @@ use super::column_mapping::{FileMapping, map_file};
 use super::listing::{ListedObjects, pin_files};
 use super::partitions::TablePartitions;
 use super::{OpenTable, TableFileStats};
-use crate::deleted_rows::DeletedRowsTask;
+use crate::inference::schema_tasks::TaskRunner;
+use crate::inference::schema_workers::InferenceContext;
+use crate::lake::deleted_rows::DeletedRowsTask;
+use crate::lake::snapshot::{NestedPartitionValue, SnapshotDelete, SnapshotField, SnapshotFile, TableSnapshot, encode_constant};
 use crate::parquet_file::{FooterSummary, ParquetFile};
-use crate::schema_tasks::TaskRunner;
-use crate::schema_workers::InferenceContext;
-use crate::snapshot::{NestedPartitionValue, SnapshotDelete, SnapshotField, SnapshotFile, TableSnapshot, encode_constant};
 use crate::source::DatasetSource;
 use crate::types::{self, ColumnSpec};
 
@@ -232,7 +232,7 @@ fn keep_earlier_fingerprint(
         rewrite.column_mapping.is_empty() && rewrite.excluded_columns.is_empty() && !rewrite.has_deletes()
     };
     let is_only_for_nested = !footers.is_retyped && mappings.iter().all(is_flat);
-    let url = crate::delta::table_url(stores, root)?;
+    let url = crate::lake::delta::table_url(stores, root)?;
     for mapping in mappings {
         mapping.rewrite.table = url.to_string();
         mapping.rewrite.is_only_for_nested = is_only_for_nested;

@@ -10,9 +10,9 @@ use sheaf_table_spec::table_version::{TableVersion, VersionSelector};
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::discovery::{LocatedTable, TableFiles, is_in_catalog, locate_table};
-use crate::schema_workers::InferenceContext;
-use crate::snapshot::{FilterPlanner, TableSnapshot};
-use crate::{delta, iceberg};
+use crate::inference::schema_workers::InferenceContext;
+use crate::lake::snapshot::{FilterPlanner, TableSnapshot};
+use crate::lake::{delta, iceberg};
 
 /// The location of a table and the version that it selects, which all of its names share.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -23,7 +23,7 @@ use super::parsed_columns::SpeculativeColumns;
 use super::quote_scanner::QuoteScanner;
 use super::quote_style::{self, FileQuoting};
 use super::{BOM, CsvBatchDecoder, TypeInference, batch_rows, decode, value};
-use crate::schema_tasks::read_partial_record;
+use crate::inference::schema_tasks::read_partial_record;
 
 /// The minimum size of a block in bytes, except for the last one.
 pub(super) const MIN_BLOCK_BYTES: usize = 2 << 20;

@@ -1,6 +1,6 @@
 //! Schema inference tasks that read the records of CSV files: type inference, and the check of declared types.
 //!
-//! They run on workers or in the planning process (see [`crate::schema_tasks`]). A large file is decoded in parallel
+//! They run on workers or in the planning process (see [`crate::inference::schema_tasks`]). A large file is decoded in parallel
 //! *blocks*, which are runs of whole records.
 
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::blocks::{self, CsvRecordSummary, MIN_BLOCK_BYTES};
 use super::parsed_columns::SpeculativeColumns;
 use super::quote_style::{self, FileQuoting};
 use super::{CsvStringReader, CsvTypedReader, dialect};
-use crate::schema_tasks::{FilePass, InputError, RangeSummary, SchemaTask, TaskRunner};
+use crate::inference::schema_tasks::{FilePass, InputError, RangeSummary, SchemaTask, TaskRunner};
 use crate::types::{self, ColumnSpec};
 
 /// The maximum number of blocks of one file that a worker decodes at the same time. Its other tasks need memory and

@@ -17,7 +17,8 @@ use serde_json::value::RawValue;
 use sheaf_table_spec::CsvOptions;
 
 use super::value::{InvalidValue, apply_null_markers, parse_strings};
-use crate::{nested, types};
+use crate::columns::nested;
+use crate::types;
 
 /// The reason why a column cannot be parsed.
 #[derive(Debug, thiserror::Error)]

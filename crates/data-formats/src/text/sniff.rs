@@ -11,9 +11,9 @@ use sheaf_table_spec::CsvOptions;
 
 use super::header::{ParsedHeader, read_header};
 use super::{SEPARATE_TABLES_HINT, column_alignment, decode, dialect, quote_style};
-use crate::inference_cache::{self, InferenceCache};
-use crate::schema_tasks::{SchemaTask, TaskRunner};
-use crate::schema_workers::InferenceContext;
+use crate::inference::inference_cache::{self, InferenceCache};
+use crate::inference::schema_tasks::{SchemaTask, TaskRunner};
+use crate::inference::schema_workers::InferenceContext;
 
 /// A cache of the dialects of the tables that this process opened most recently.
 static DIALECTS: InferenceCache<TableDialect> = InferenceCache::new();

@@ -17,7 +17,7 @@ use tokio::io::AsyncReadExt;
 use super::blocks::{TextSpan, read_blocks, summarize_range};
 use super::*;
 use crate::formats::{RowSchemaPass, file_format};
-use crate::schema_tasks::FilePass;
+use crate::inference::schema_tasks::FilePass;
 
 const SEEDS: u64 = 6;
 const ROWS: usize = 4;

@@ -13,7 +13,7 @@ use sheaf_table_spec::{CsvOptions, DateOrder};
 
 use super::float_parser::parse_floats;
 use super::timestamp_parser::parse_plain_timestamps;
-use crate::vectors;
+use crate::columns::vectors;
 
 /// Common missing-value markers, in lower case.
 const MISSING_MARKERS: [&str; 16] =

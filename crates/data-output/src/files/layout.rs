@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::delta::DeltaLayout;
 use sheaf_data_formats::hive_paths::format_partition_segment;
+use sheaf_data_formats::lake::delta::DeltaLayout;
 use sheaf_data_formats::types;
 use sheaf_table_spec::{FileOptions, TextOutput};
 

@@ -11,8 +11,8 @@ use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
-use sheaf_data_formats::batches::BATCH_ROWS;
-use sheaf_data_formats::gather::{RowPosition, gather_rows, take_rows};
+use sheaf_data_formats::columns::batches::BATCH_ROWS;
+use sheaf_data_formats::columns::gather::{RowPosition, gather_rows, take_rows};
 use sheaf_data_formats::hive_paths::format_partition_segment;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -9,7 +9,7 @@ use datafusion::physical_plan::execute_stream;
 use datafusion::prelude::SessionContext;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use sheaf_data_formats::batches;
+use sheaf_data_formats::columns::batches;
 use sheaf_data_formats::source::{DatasetSource, StoredView};
 use sheaf_data_formats::table::{self, OpenTable};
 use sheaf_data_storage::error::DataError;

@@ -13,7 +13,7 @@ use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::execute_stream;
 use datafusion::prelude::SessionContext;
 use futures::{StreamExt, TryStreamExt};
-use sheaf_data_formats::batches;
+use sheaf_data_formats::columns::batches;
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;
 use sheaf_sql_planner::execution_context::ExecutionContext;

@@ -8,7 +8,7 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
-use sheaf_data_formats::delta::history::read_history;
+use sheaf_data_formats::lake::delta::history::read_history;
 use sheaf_data_formats::pinned;
 use sheaf_data_formats::read_options::{self, LEGACY_CSV_RULES_WARNING};
 use sheaf_data_formats::table::{self, OpenTable};

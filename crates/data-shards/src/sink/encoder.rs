@@ -11,7 +11,9 @@ use arrow::datatypes::{DataType, Field, Schema};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
-use sheaf_data_formats::{encoding, rowid, types};
+use sheaf_data_formats::columns::rowid;
+use sheaf_data_formats::text::encoding;
+use sheaf_data_formats::types;
 use sheaf_data_storage::error::DataError;
 use sheaf_numeric::hash::{self, ValueHasher};
 

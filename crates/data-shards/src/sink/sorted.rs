@@ -9,8 +9,8 @@ use std::cmp::Ordering;
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::buffer::ScalarBuffer;
 use arrow::compute::{concat_batches, interleave_record_batch};
-use sheaf_data_formats::gather::take_rows;
-use sheaf_data_formats::rowid::RowValues;
+use sheaf_data_formats::columns::gather::take_rows;
+use sheaf_data_formats::columns::rowid::RowValues;
 use sheaf_data_storage::error::DataError;
 use sheaf_numeric::hash::ValueHasher;
 

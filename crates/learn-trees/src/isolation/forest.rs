@@ -19,10 +19,10 @@ use super::grow::{IsolationTreeParams, average_path_length, grow};
 use super::model::{IsolationModel, anomaly_scores};
 use super::radix_select::{ScoreDigitCounts, ScoreRadixSelect};
 use super::sampling::{IsolationSample, SampledRow, TREES_PER_RANDOM_BLOCK};
-use crate::dataset_statistics::check_shape;
+use crate::loss::dataset_statistics::check_shape;
+use crate::loss::objective::LinkFunction;
 use crate::model::TreeModel;
-use crate::objective::LinkFunction;
-use crate::tree::DecisionTree;
+use crate::model::tree::DecisionTree;
 
 /// The target size in bytes of the rows collected in one step.
 const STEP_BYTES: usize = 16 << 20;

@@ -17,8 +17,8 @@ use sheaf_numeric::math;
 use sheaf_numeric::philox::{RandomStream, uniform};
 
 use super::sampling::{NO_CATEGORY, SampledRow};
-use crate::category_set::CategorySet;
-use crate::tree::DecisionTree;
+use crate::model::category_set::CategorySet;
+use crate::model::tree::DecisionTree;
 
 /// The index of the split threshold in a node's random stream. This index and the next two count down from the maximum,
 /// because feature selection uses the indices that count up from 0.

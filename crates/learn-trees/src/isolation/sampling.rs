@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_numeric::philox::RandomStream;
 
-use crate::bins::round_up;
+use crate::binning::bins::round_up;
 
 /// Marks a missing or unknown category.
 pub const NO_CATEGORY: u32 = u32::MAX;

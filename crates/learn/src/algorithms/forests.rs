@@ -14,11 +14,11 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::ClassWeight;
 use sheaf_learn_core::shard::EncodedSchema;
-use sheaf_learn_trees::boosting::TreeBoosting;
-use sheaf_learn_trees::gini_split::MAX_CLASS_COLUMNS;
-use sheaf_learn_trees::objective::{MulticlassBrierObjective, SquaredError, TreeObjective};
+use sheaf_learn_trees::growth::gini_split::MAX_CLASS_COLUMNS;
+use sheaf_learn_trees::loss::objective::{MulticlassBrierObjective, SquaredError, TreeObjective};
 use sheaf_learn_trees::params::{GrowthPolicy, MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
-use sheaf_learn_trees::sparse::algorithm::create_program;
+use sheaf_learn_trees::training::boosting::TreeBoosting;
+use sheaf_learn_trees::training::sparse::algorithm::create_program;
 use sheaf_model_spec::parameter::{
     COUNT, NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
 };

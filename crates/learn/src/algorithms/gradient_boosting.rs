@@ -9,15 +9,15 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ProgramSpec};
 use sheaf_learn_core::scaling::ClassWeight;
 use sheaf_learn_core::shard::EncodedSchema;
-use sheaf_learn_trees::boosting::TreeBoosting;
-pub use sheaf_learn_trees::category_folds::FOLDS as CATEGORY_FOLDS;
-use sheaf_learn_trees::objective::{
+pub use sheaf_learn_trees::binning::category_folds::FOLDS as CATEGORY_FOLDS;
+use sheaf_learn_trees::loss::objective::{
     AbsoluteObjective, BinaryObjective, GammaObjective, HuberObjective, LambdarankObjective, MapObjective, PairwiseParams,
     PoissonObjective, QuantileObjective, SoftmaxObjective, SquaredError, TreeObjective, TweedieObjective,
 };
 use sheaf_learn_trees::params::{MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
-use sheaf_learn_trees::sparse::algorithm::create_program;
-use sheaf_learn_trees::trial_pruning;
+use sheaf_learn_trees::training::boosting::TreeBoosting;
+use sheaf_learn_trees::training::sparse::algorithm::create_program;
+use sheaf_learn_trees::training::trial_pruning;
 use sheaf_model_spec::parameter::{
     COUNT, FRACTION, NON_NEGATIVE, POSITIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
 };

@@ -17,7 +17,7 @@ use sheaf_learn_core::kernels::{AffineTransform, DesignMatrix, DesignStatistics,
 use sheaf_learn_core::scaling::{ClassWeight, FeatureScaling, ScalingOptions, numeric_feature_mask};
 use sheaf_learn_core::shard::EncodedSchema;
 use sheaf_learn_statistics::value_grid::ValueGrid;
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_model_spec::parameter::ParameterDefault::Fixed;
 use sheaf_model_spec::parameter::{ParameterRange, ParameterSpec, define_parameter};
 use sheaf_model_spec::parameter_reader::ParameterReader;

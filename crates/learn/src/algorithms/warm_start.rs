@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::shard::EncodedSchema;
+use sheaf_learn_trees::loss::objective::TreeObjective;
 use sheaf_learn_trees::model::TreeModel;
-use sheaf_learn_trees::objective::TreeObjective;
 use sheaf_model_spec::parameter_reader::ParameterReader;
 
 use crate::model::Model;

@@ -31,7 +31,7 @@ pub fn is_supported(model: &Model, schema: &EncodedSchema) -> bool {
 /// Panics if the model or the shard does not match the schema.
 pub fn compute(model: &Model, schema: &EncodedSchema, expected: &[f64], shard: &EncodedShard) -> Vec<f64> {
     match model.base_model() {
-        Model::Trees(trees) => sheaf_learn_trees::shap::contributions(trees, schema, shard, 0..shard.rows),
+        Model::Trees(trees) => sheaf_learn_trees::model::shap::contributions(trees, schema, shard, 0..shard.rows),
         Model::Factorization(machine) => machine.compute_contributions(schema, shard),
         Model::OneVsRest(classifier) => interleave_classes(&classifier.members, schema, expected, shard),
         Model::Ensemble(ensemble) => average_members(ensemble, schema, expected, shard),

@@ -65,7 +65,7 @@ fn attribute_changes(base: &[f64], distances: &[f64], link: &dyn Fn(&mut [f64]))
 
 #[cfg(test)]
 mod tests {
-    use sheaf_learn_trees::objective::LinkFunction;
+    use sheaf_learn_trees::loss::objective::LinkFunction;
 
     use super::*;
 

@@ -48,7 +48,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn_statistics::profile::ColumnProfile;
-use sheaf_learn_trees::objective::TreeObjective;
+use sheaf_learn_trees::loss::objective::TreeObjective;
 use sheaf_model_spec::task::PredictionTask;
 
 pub use binary_confusion::BinaryConfusion;

@@ -10,7 +10,7 @@ use sheaf_learn_core::model_kind::{ModelKind, ModelScorer, check_shape};
 use sheaf_learn_core::model_table::ModelTable;
 use sheaf_learn_core::scaling::numeric_feature_mask;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::math::{ln, log1pexp};
 use sheaf_numeric::simd::SimdLevel;

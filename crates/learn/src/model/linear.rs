@@ -9,7 +9,7 @@ use sheaf_learn_core::kernels::{DesignMatrix, LinearPredictor, margins};
 use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
 use sheaf_learn_core::scaling::feature_shifts_and_scales;
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 

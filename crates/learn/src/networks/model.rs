@@ -7,7 +7,7 @@ use sheaf_errors::LearnError;
 use sheaf_learn_core::fit_result::ModelTag;
 use sheaf_learn_core::model_kind::{ModelKind, ModelScorer};
 use sheaf_learn_core::shard::{EncodedSchema, EncodedShard};
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::simd::SimdLevel;
 

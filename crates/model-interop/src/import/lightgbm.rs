@@ -9,9 +9,9 @@ mod pandas;
 use std::collections::{BTreeMap, BTreeSet};
 
 use sheaf_learn::model::Model;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_learn_trees::model::TreeModel;
-use sheaf_learn_trees::objective::LinkFunction;
-use sheaf_learn_trees::tree::DecisionTree;
+use sheaf_learn_trees::model::tree::DecisionTree;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_table_spec::feature_type::FeatureType;
 

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 use sheaf_learn::model::{LinearModel, Model, SoftmaxModel};
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_learn_trees::model::TreeModel;
-use sheaf_learn_trees::objective::LinkFunction;
-use sheaf_learn_trees::tree::DecisionTree;
+use sheaf_learn_trees::model::tree::DecisionTree;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_table_spec::feature_type::FeatureType;
 

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use sheaf_learn_trees::category_set::CategorySet;
-use sheaf_learn_trees::tree::DecisionTree;
+use sheaf_learn_trees::model::category_set::CategorySet;
+use sheaf_learn_trees::model::tree::DecisionTree;
 
 use super::ImportError;
 

@@ -5,7 +5,7 @@
 use sheaf_learn::model::{LinearModel, SoftmaxModel};
 use sheaf_learn_core::scaling::feature_shifts_and_scales;
 use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 
 use super::graph::{OnnxGraphBuilder, TensorName, int};
 use super::proto::element::DOUBLE;

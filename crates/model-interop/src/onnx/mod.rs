@@ -21,11 +21,11 @@ mod trees;
 
 use prost::Message as _;
 use serde_json::{Value, json};
-use sheaf_data_features::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_learn::model::Model;
 use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::target_transform::TargetTransform;
 

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
 use sheaf_learn_trees::CELLS_PER_FEATURE;
-use sheaf_learn_trees::bins::is_exact_f32;
-use sheaf_learn_trees::category_set::CategorySet;
+use sheaf_learn_trees::binning::bins::is_exact_f32;
 use sheaf_learn_trees::isolation::model::IsolationModel;
 use sheaf_learn_trees::model::TreeModel;
-use sheaf_learn_trees::tree::DecisionTree;
+use sheaf_learn_trees::model::category_set::CategorySet;
+use sheaf_learn_trees::model::tree::DecisionTree;
 
 use super::graph::{OnnxGraphBuilder, TensorName, floats, int, ints, string, strings};
 use super::proto::{AttributeProto, element};

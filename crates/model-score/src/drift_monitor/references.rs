@@ -3,8 +3,8 @@
 //! Each monitored column has one reference, from which its metrics are computed. Some have a *second reference*, which only
 //! decides whether a violated threshold raises an alarm. See `docs/decisions/0068-unseen-rows.md`.
 
-use sheaf_data_features::artifact::ModelArtifact;
 use sheaf_data_features::features::FeatureOp;
+use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_job_spec::forecast::{COLUMN_PREFIX, ForecastSpec};
 use sheaf_job_spec::{MonitorSpec, MonitorThreshold};
 use sheaf_learn_statistics::drift::{DriftComparison, DriftMetric, DriftReference, DriftSpec};

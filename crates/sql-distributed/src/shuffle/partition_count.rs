@@ -14,9 +14,9 @@ use datafusion::physical_plan::joins::SortMergeJoinExec;
 use sheaf_sql_planner::traversal::TreeTraversal;
 
 use crate::QueryWorker;
-use crate::joins::estimate_hash_table_bytes;
-use crate::python_parallelism::count_python_tasks;
-use crate::size_estimate::{peak_bytes, scanned_bytes};
+use crate::planning::joins::estimate_hash_table_bytes;
+use crate::planning::python_parallelism::count_python_tasks;
+use crate::planning::size_estimate::{peak_bytes, scanned_bytes};
 use crate::task_memory::MemoryMode;
 use crate::tuning::QueryTuning;
 

@@ -15,7 +15,7 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 use futures::TryStreamExt;
-use sheaf_data_formats::gather::{RowPosition, gather_rows};
+use sheaf_data_formats::columns::gather::{RowPosition, gather_rows};
 
 /// The size in bytes beyond which rows are not collected into one batch.
 pub(crate) const MAX_BATCH_BYTES: usize = 2 << 20;

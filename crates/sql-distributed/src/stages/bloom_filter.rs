@@ -15,7 +15,7 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use super::adaptive::{find_reader, measure};
 use super::graph::{StageGraph, StageOutput};
 use super::operators::{PlanRef, project};
-use crate::size_estimate::{estimate_rows, is_filtered};
+use crate::planning::size_estimate::{estimate_rows, is_filtered};
 use crate::summary::{ApplySummaryExec, SummarizeExec, Summary, SummaryUse};
 
 /// The smallest target, in estimated rows, that is worth an additional stage.

@@ -16,7 +16,7 @@ use sheaf_sql_planner::traversal::TreeTraversal;
 
 use super::adaptive::measure;
 use super::operators::PlanRef;
-use crate::joins::{hash_table_bytes, to_sort_merge_join};
+use crate::planning::joins::{hash_table_bytes, to_sort_merge_join};
 use crate::workarounds::join_barrier::JoinBarrierExec;
 
 /// The factor by which a measured build side may exceed the limit for estimated ones.

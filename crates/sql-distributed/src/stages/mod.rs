@@ -14,6 +14,7 @@ mod graph;
 mod operators;
 mod range_sort;
 mod skew;
+pub(crate) mod uncut;
 
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ use self::bloom_filter::PlannedFilter;
 use self::graph::{StageGraph, StageOutput};
 use self::operators::{PlanRef, count_partitions};
 use self::range_sort::GlobalSort;
-use crate::joins::is_probe_driven;
+use crate::planning::joins::is_probe_driven;
 
 /// Splits a plan into stages.
 pub(crate) struct StagePlanner;

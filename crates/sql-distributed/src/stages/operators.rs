@@ -13,7 +13,7 @@ use sheaf_sql_planner::physical::{ResetEquivalencesExec, with_inputs};
 use sheaf_sql_planner::python::GroupKeyExec;
 use sheaf_sql_planner::sql::bundles::BundleExec;
 
-use crate::bucket::BucketExec;
+use crate::shards::bucket::BucketExec;
 use crate::workarounds::join_barrier::JoinBarrierExec;
 
 pub(super) type PlanRef = Arc<dyn ExecutionPlan>;

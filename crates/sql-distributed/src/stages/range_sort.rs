@@ -27,7 +27,7 @@ use sheaf_sql_planner::physical::is_in_scan_order;
 use super::adaptive::{find_reader, measure, regroup};
 use super::graph::{StageGraph, StageOutput};
 use super::operators::{PlanRef, column, project, replace_first, skip_row_wise};
-use crate::size_estimate::estimate_rows;
+use crate::planning::size_estimate::estimate_rows;
 use crate::summary::{ApplySummaryExec, KeyOrder, SummarizeExec, Summary, SummaryUse, find_partition_labels};
 
 /// The smallest input that is divided into ranges, in rows.

@@ -7,7 +7,7 @@ use arrow::array::{Array, ArrayRef, AsArray, Date32Array, Float64Array, Int64Arr
 use arrow::datatypes::{DataType, Date32Type, Int64Type, TimeUnit, TimestampMicrosecondType};
 use chrono::{Datelike, Months, NaiveDate, NaiveDateTime};
 use datafusion::common::{Result, exec_err, plan_err};
-use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_sql_spark::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;

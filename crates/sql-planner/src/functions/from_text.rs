@@ -12,8 +12,9 @@ use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::batches::cast_strict;
-use sheaf_data_formats::{text, types, vectors};
+use sheaf_data_formats::columns::batches::cast_strict;
+use sheaf_data_formats::columns::vectors;
+use sheaf_data_formats::{text, types};
 use sheaf_table_spec::CsvOptions;
 
 /// The `from_text` scalar function.

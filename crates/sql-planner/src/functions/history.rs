@@ -13,7 +13,7 @@ use arrow::datatypes::{DataType, Float64Type, TimeUnit, TimestampNanosecondType}
 use arrow::util::display::array_value_to_string;
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
-use sheaf_data_formats::batches::saturating_to_nanos;
+use sheaf_data_formats::columns::batches::saturating_to_nanos;
 use sheaf_table_spec::time_zone::TimeZoneSpec;
 
 const SECOND_NS: i64 = 1_000_000_000;

@@ -13,7 +13,7 @@ use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, ReversedUDAF, Signature, Volatility};
-use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_numeric::association::HypothesisTestResult;
 use sheaf_numeric::distributions::normal_cdf;
 

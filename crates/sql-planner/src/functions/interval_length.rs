@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
 use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
-use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::columns::batches::cast_strict;
 
 const DAY_NS: i128 = 86_400_000_000_000;
 const MONTH_DAYS: i128 = 30;

@@ -10,7 +10,7 @@ use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
-use sheaf_data_formats::batches::saturating_to_nanos;
+use sheaf_data_formats::columns::batches::saturating_to_nanos;
 
 /// The `time_in_range` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -61,7 +61,7 @@ mod tests {
     use arrow::array::AsArray;
     use arrow::array::{Date32Array, TimestampMicrosecondArray};
     use arrow::datatypes::TimestampNanosecondType;
-    use sheaf_data_formats::batches::DAY_NS;
+    use sheaf_data_formats::columns::batches::DAY_NS;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, StringArray, StringBuilder};
 use arrow::datatypes::{DataType, Field, Int64Type};
 use datafusion::common::{Result, exec_datafusion_err, exec_err, plan_err};
-use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_sql_spark::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
 use sheaf_text::analyzer::{AnalyzerConfig, MAX_NGRAM_WORDS, TextAnalyzer, to_nfc};
 use sheaf_text::languages::language_stop_words;

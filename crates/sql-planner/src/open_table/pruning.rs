@@ -18,8 +18,8 @@ use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicate
 use futures::future::BoxFuture;
 use sheaf_data_formats::database::scope::resolve_extract;
 use sheaf_data_formats::formats::file_format;
-use sheaf_data_formats::schema_workers::InferenceContext;
-use sheaf_data_formats::snapshot::{FilterPlanner, StatisticsFilter, TableSnapshot};
+use sheaf_data_formats::inference::schema_workers::InferenceContext;
+use sheaf_data_formats::lake::snapshot::{FilterPlanner, StatisticsFilter, TableSnapshot};
 use sheaf_data_formats::table::discovery::TableFiles;
 use sheaf_data_formats::table::listing::pin_files;
 use sheaf_data_formats::table::versions::pin_aliases;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use arrow::datatypes::DataType;
 use sheaf_data_formats::formats::file_format;
-use sheaf_data_formats::schema_workers::InferenceContext;
+use sheaf_data_formats::inference::schema_workers::InferenceContext;
 use sheaf_data_formats::source::DatasetSource;
 use sheaf_data_formats::table::discovery::TableFiles;
 use sheaf_data_formats::table::listing::pin_files;

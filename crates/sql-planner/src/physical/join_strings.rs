@@ -16,7 +16,7 @@ use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
-use sheaf_data_formats::batches::new_batch;
+use sheaf_data_formats::columns::batches::new_batch;
 
 use crate::byte_views::{from_view_array, to_view_array};
 use crate::unary;

@@ -21,7 +21,7 @@ use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
-use sheaf_data_formats::batches::BATCH_ROWS;
+use sheaf_data_formats::columns::batches::BATCH_ROWS;
 
 use crate::plan_rewriting::{column_index, with_inputs};
 use crate::scan::row_positions::RowPositionExec;

@@ -11,8 +11,8 @@ use arrow::datatypes::{DataType, UInt32Type};
 use arrow::row::{RowConverter, SortField};
 use arrow::util::display::array_value_to_string;
 use datafusion::common::{DataFusionError, Result};
-use sheaf_data_formats::batches::BATCH_ROWS;
-use sheaf_data_formats::rowid;
+use sheaf_data_formats::columns::batches::BATCH_ROWS;
+use sheaf_data_formats::columns::rowid;
 use sheaf_errors::UserCodeError;
 
 use super::PythonTableSpec;

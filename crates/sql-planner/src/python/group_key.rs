@@ -15,12 +15,11 @@ use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::StreamExt;
-use sheaf_data_formats::batches::{canonical_values, cast_strict};
-use sheaf_data_formats::rowid::{self, RowValues};
+use sheaf_data_formats::columns::batches::{canonical_values, cast_strict};
+use sheaf_data_formats::columns::rowid::{self, RowValues};
 use sheaf_data_formats::types;
 
-use crate::unary;
-use crate::unary::unknown_partitioning;
+use crate::unary::{self, unknown_partitioning};
 
 /// The number of columns that are appended: the bucket, and then the hash.
 pub(super) const KEY_COLUMNS: usize = 2;

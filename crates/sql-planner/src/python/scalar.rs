@@ -15,7 +15,7 @@ use datafusion::common::{DataFusionError, Result, plan_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_data_formats::types;
 use sheaf_errors::UserCodeError;
 use sheaf_model_spec::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};

@@ -8,7 +8,7 @@ use datafusion::catalog::Session;
 use datafusion::common::{DFSchema, DFSchemaRef, Result, internal_err};
 use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
 use datafusion::physical_plan::ExecutionPlan;
-use sheaf_data_formats::batches::prepared_schema;
+use sheaf_data_formats::columns::batches::prepared_schema;
 use sheaf_errors::JobError;
 use sheaf_table_spec::column_names::respell;
 use sheaf_table_spec::python::{DEFAULT_BUCKETS, PythonTable};

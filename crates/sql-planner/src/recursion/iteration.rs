@@ -19,7 +19,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::stream::{self, Fuse};
 use futures::{StreamExt, TryStreamExt};
-use sheaf_data_formats::batches::{canonical_values, cast_strict};
+use sheaf_data_formats::columns::batches::{canonical_values, cast_strict};
 
 use super::spec::RecursionSpec;
 use crate::traversal::TreeTraversal;

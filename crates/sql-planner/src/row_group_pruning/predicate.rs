@@ -12,7 +12,7 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, Literal, TryCastExpr};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, conjunction_opt, split_conjunction};
-use sheaf_data_formats::batches::DAY_NS;
+use sheaf_data_formats::columns::batches::DAY_NS;
 
 use crate::traversal::TreeTraversal;
 

@@ -14,7 +14,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::prelude::SessionContext;
-use sheaf_data_formats::batches::prepared_schema;
+use sheaf_data_formats::columns::batches::prepared_schema;
 use sheaf_data_formats::types;
 use sheaf_data_storage::error::DataError;
 

@@ -12,7 +12,7 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{HashMap, NullEquality, Result, not_impl_err};
 use datafusion::logical_expr::{Expr, ExprSchemable, Join, JoinType, LogicalPlan};
 use datafusion::physical_expr::PhysicalExpr;
-use sheaf_data_formats::batches::new_batch;
+use sheaf_data_formats::columns::batches::new_batch;
 
 use super::{RowwiseQuery, to_physical, with_nullable_fields};
 use crate::traversal::{PlanTraversal, TreeTraversal};

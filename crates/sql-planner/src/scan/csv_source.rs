@@ -17,7 +17,7 @@ use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet};
 use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
-use sheaf_data_formats::batches::BATCH_ROWS;
+use sheaf_data_formats::columns::batches::BATCH_ROWS;
 use sheaf_data_formats::pinned;
 use sheaf_data_formats::text::CsvBatchDecoder;
 use sheaf_table_spec::CsvOptions;

@@ -17,12 +17,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::batches::new_batch;
+use sheaf_data_formats::columns::batches::new_batch;
 
 use super::row_source::count_scanned_bytes;
 use crate::size_estimate::estimate_row_width;
-use crate::unary;
-use crate::unary::unknown_partitioning;
+use crate::unary::{self, unknown_partitioning};
 
 /// The position of the column `path`.
 pub(super) const PATH_COLUMN: usize = 0;

@@ -36,9 +36,9 @@ use parquet::arrow::arrow_reader::ArrowReaderOptions;
 use parquet::arrow::async_reader::AsyncFileReader;
 use parquet::errors::Result as ParquetResult;
 use parquet::file::metadata::ParquetMetaData;
+use sheaf_data_formats::lake::snapshot::decode_constant;
 use sheaf_data_formats::parquet_file::rename_columns;
 use sheaf_data_formats::pinned;
-use sheaf_data_formats::snapshot::decode_constant;
 use sheaf_data_storage::read_transform::ParquetRewrite;
 
 use super::row_source::file_scan_config;

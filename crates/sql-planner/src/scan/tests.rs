@@ -13,7 +13,7 @@ use datafusion::physical_plan::displayable;
 use datafusion::prelude::SessionContext;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
-use sheaf_data_formats::schema_workers::InferenceContext;
+use sheaf_data_formats::inference::schema_workers::InferenceContext;
 use sheaf_data_storage::stores::StoreOptions;
 use sheaf_errors::JobError;
 use sheaf_table_spec::{TableFormat, TableSpec};

@@ -9,7 +9,7 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::functions_nested::array_has::ArrayHas;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{ColumnarValue, Documentation, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature};
-use sheaf_data_formats::batches::canonical_values;
+use sheaf_data_formats::columns::batches::canonical_values;
 
 /// Allows the simplification only for a constant list that has elements and no null.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]

@@ -1,5 +1,5 @@
 -- A sort-merge outer join evaluates its filter on unmatched rows too, and failed because a column of the filter was
--- declared non-nullable. The fix is in crates/sql-distributed/src/joins.rs.
+-- declared non-nullable. The fix is in crates/sql-distributed/src/planning/joins.rs.
 -- cluster: --workers 1 --threads 2 --memory 64MiB
 
 -- name: minimized

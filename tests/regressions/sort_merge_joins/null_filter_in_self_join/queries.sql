@@ -1,5 +1,5 @@
 -- A sort-merge FULL JOIN of a table with itself ignored a filter that simplifies to null, and lost unmatched rows. The
--- fix is in crates/sql-distributed/src/joins.rs.
+-- fix is in crates/sql-distributed/src/planning/joins.rs.
 -- cluster: --workers 1 --threads 2 --memory 64MiB
 
 -- name: minimized

@@ -1,5 +1,5 @@
 -- A sort-merge FULL JOIN ignored a filter that simplifies to null, and matched rows by their keys alone. The fix is in
--- crates/sql-distributed/src/joins.rs.
+-- crates/sql-distributed/src/planning/joins.rs.
 -- cluster: --workers 1 --threads 1 --memory 64MiB
 
 -- name: minimized

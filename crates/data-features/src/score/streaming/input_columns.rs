@@ -7,8 +7,9 @@ use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::{is_null, nullif};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
+use sheaf_data_formats::columns::batches;
 use sheaf_data_formats::convert::convert;
-use sheaf_data_formats::{batches, types};
+use sheaf_data_formats::types;
 use sheaf_job_spec::Job;
 use sheaf_table_spec::CsvOptions;
 

@@ -14,7 +14,7 @@ use super::input_columns::{InputColumns, flatten_structs, sql_type, unflattened_
 use super::lineage::run_traced;
 use super::{PlannedTable, StreamingScorer, plan_table, read_error, take_rows};
 use crate::features::FitError;
-use crate::skew::SkewCounts;
+use crate::fitted::skew::SkewCounts;
 
 /// The prepared rows of a table, and the input row that each belongs to.
 pub struct WholeTable {

@@ -10,7 +10,7 @@ use calamine::{Data, ExcelDateTime};
 
 use super::ranges::CellRange;
 use super::{limit_error, read_error};
-use crate::batches::new_batch;
+use crate::columns::batches::new_batch;
 use crate::formats::{BatchIterator, WARNINGS_KEY, batch_rows, untyped_field};
 use crate::{text, types};
 

@@ -17,8 +17,8 @@ use orc_rust::schema::RootDataType;
 use super::footer::OrcFooter;
 use super::read_error;
 use super::run_length::RunLengthDecoder;
-use crate::batches::new_batch;
-use crate::legacy_calendar::{DAY_SECONDS, find_java_offset, find_utc_offset, julian_lag, parse_java_zone};
+use crate::columns::batches::new_batch;
+use crate::columns::legacy_calendar::{DAY_SECONDS, find_java_offset, find_utc_offset, julian_lag, parse_java_zone};
 use crate::types::UTC;
 
 /// 2015-01-01, from which ORC counts the seconds of a timestamp, in Unix seconds.

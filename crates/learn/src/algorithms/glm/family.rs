@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::kernels::{CHUNK, RowTargets};
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_numeric::distributions::{normal_cdf, normal_quantile};
 use sheaf_numeric::math::{exp, expm1, ln, log1p};
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};

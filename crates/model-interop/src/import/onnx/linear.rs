@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 
 use super::attributes::{ConstantTensor, NodeAttributes};
 use super::{ModelParameters, SymbolicScores, SymbolicValue, unsupported_operator, width_mismatch};

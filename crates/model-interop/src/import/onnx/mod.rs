@@ -14,9 +14,9 @@ use std::rc::Rc;
 
 use prost::Message as _;
 use sheaf_learn::model::{LinearModel, Model, SoftmaxModel};
+use sheaf_learn_trees::loss::objective::LinkFunction;
 use sheaf_learn_trees::model::TreeModel;
-use sheaf_learn_trees::objective::LinkFunction;
-use sheaf_learn_trees::tree::DecisionTree;
+use sheaf_learn_trees::model::tree::DecisionTree;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_table_spec::feature_type::FeatureType;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
-use sheaf_learn_trees::objective::LinkFunction;
+use sheaf_learn_trees::loss::objective::LinkFunction;
 
 use super::attributes::NodeAttributes;
 use super::{ModelParameters, SymbolicScores, SymbolicValue, unsupported_operator, width_mismatch};

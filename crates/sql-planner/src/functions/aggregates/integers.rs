@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Int64Type};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumulator};
-use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_errors::ErrorCode;
 
 /// The decimal type that inputs are cast to. It holds every signed and unsigned 64-bit integer.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Builder, ListBuilder};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result, exec_err};
-use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_numeric::hash::ValueHasher;
 
 /// Maximum number of hash tables, which bounds the size of the result.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, ListArray};
 use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result};
-use sheaf_data_formats::batches::cast_strict;
-use sheaf_data_formats::rowid::RowValues;
+use sheaf_data_formats::columns::batches::cast_strict;
+use sheaf_data_formats::columns::rowid::RowValues;
 use sheaf_numeric::hash::ValueHasher;
 use sheaf_numeric::philox::RandomStream;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, ListArray};
 use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::{Result, exec_err};
-use sheaf_data_formats::batches::cast_strict;
+use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_numeric::distributions::normal_quantile;
 use sheaf_numeric::hash::canonical_f64;
 use sheaf_numeric::philox::RandomStream;

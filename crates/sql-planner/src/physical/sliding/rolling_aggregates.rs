@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, Decimal128Type, Float64Type, Int64Type};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Accumulator;
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
-use sheaf_data_formats::batches::canonical_values;
+use sheaf_data_formats::columns::batches::canonical_values;
 use sheaf_errors::ErrorCode;
 
 use super::calls::{AggregateMethod, WindowAggregate};

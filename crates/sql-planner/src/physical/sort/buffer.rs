@@ -8,8 +8,8 @@ use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::Result;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
-use sheaf_data_formats::batches::{COLUMN_OVERHEAD, new_batch};
-use sheaf_data_formats::gather::take_rows;
+use sheaf_data_formats::columns::batches::{COLUMN_OVERHEAD, new_batch};
+use sheaf_data_formats::columns::gather::take_rows;
 
 use crate::bundle_schema::flat_fields;
 use crate::value_size::measure_rows;

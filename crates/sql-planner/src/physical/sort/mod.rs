@@ -23,7 +23,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties, SpillManager,
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use sheaf_data_formats::batches::new_batch;
+use sheaf_data_formats::columns::batches::new_batch;
 
 use crate::unary;
 use buffer::RowBuffer;

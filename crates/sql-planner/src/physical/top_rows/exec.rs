@@ -17,7 +17,7 @@ use datafusion::physical_plan::{
     PlanProperties, SpillManager, StatisticsArgs,
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use sheaf_data_formats::batches::new_batch;
+use sheaf_data_formats::columns::batches::new_batch;
 
 use super::reducer::Reducer;
 use super::selection::TopRowsSpec;

@@ -15,13 +15,12 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs};
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::batches;
+use sheaf_data_formats::columns::batches;
 
 use super::{bundle_field, flat_schema};
 use crate::bundle_schema::{bundle_members, expand_array};
 use crate::size_estimate::estimate_row_width;
-use crate::unary;
-use crate::unary::unknown_partitioning;
+use crate::unary::{self, unknown_partitioning};
 
 /// Input columns that become one output column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,267 @@
+//! Task execution on a worker: prepares a task's plan, and runs it with cancellation, retries and shuffle replication.
+//!
+//! A running task can be canceled. A failed shuffle fetch causes a retry of the task instead of a stage rollback. For a
+//! job's query, the task's output is replicated to the object store before it counts as done.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ballista_core::JobId;
+use ballista_core::error::BallistaError;
+use ballista_core::execution_plans::{ShuffleReaderExec, SortShuffleWriterExec};
+use ballista_core::serde::protobuf::ShuffleWritePartition;
+use ballista_executor::execution_engine::{ExecutionEngine, QueryStageExecutor};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::PeakRecordingPool;
+use datafusion::physical_plan::metrics::MetricsSet;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
+use datafusion::prelude::SessionConfig;
+use sheaf_cluster_runtime::hold;
+use sheaf_errors::DiagnosticCode;
+use sheaf_sql_planner::physical::{QuerySettings, substitute_operators};
+use sheaf_sql_planner::traversal::TreeTraversal;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::query_settings;
+use crate::protocol::spare_slots::TaskSlots;
+use crate::protocol::stage_metrics::StageMetrics;
+use crate::protocol::task_failure::{FailureCause, TaskFailure};
+use crate::shuffle::fetch::BlockFetcher;
+use crate::shuffle::file::ShuffleFileId;
+use crate::shuffle::held_results::HeldResults;
+use crate::shuffle::local_exchange::LocalExchangeExec;
+use crate::shuffle::local_read::LocalShuffleLinker;
+use crate::shuffle::reader::BlockReaderExec;
+use crate::shuffle::replication::ShuffleReplicas;
+use crate::shuffle::writer::{BlockAssignment, TaskWriter};
+use crate::task_memory::TaskMemory;
+use crate::workarounds::cancellable_exec::make_cancellable;
+
+/// Delay before a transient failure is reported for retry. It gives the coordinator time to detect a lost worker.
+const RETRY_DELAY: Duration = Duration::from_millis(700);
+/// The time for which the tasks of a query may still arrive after it has ended.
+const LATE_TASK_TIME: Duration = Duration::from_secs(60);
+
+/// The cancellation tokens of the queries that this process works on, by query ID.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct QueryCancellationTokens {
+    tokens: Arc<Mutex<HashMap<String, CancellationToken>>>,
+}
+
+impl QueryCancellationTokens {
+    /// Returns the token of a query, creating it if necessary.
+    fn token(&self, query_id: &str) -> CancellationToken {
+        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        tokens.entry(query_id.to_owned()).or_default().clone()
+    }
+
+    /// Cancels all tasks of a query, including those that start later.
+    pub(crate) fn cancel(&self, query_id: &str) {
+        self.token(query_id).cancel();
+    }
+
+    /// Cancels all queries and drops their tokens.
+    pub(crate) fn cancel_all(&self) {
+        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        tokens.drain().for_each(|(_, token)| token.cancel());
+    }
+
+    /// Drops the token of a query that has ended, after [`LATE_TASK_TIME`].
+    pub(crate) fn remove_later(&self, query_id: &str) {
+        let tokens = Arc::clone(&self.tokens);
+        let query_id = query_id.to_owned();
+        tokio::spawn(async move {
+            tokio::time::sleep(LATE_TASK_TIME).await;
+            tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(&query_id);
+        });
+    }
+}
+
+/// Creates the tasks of a worker, and holds what they share. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct SheafExecutionEngine {
+    pub(crate) cancellation_tokens: QueryCancellationTokens,
+    /// Notified when a task ends, so that the worker reports it immediately.
+    pub(crate) wake_signal: Arc<Notify>,
+    pub(crate) replicas: ShuffleReplicas,
+    pub(crate) local_shuffle: LocalShuffleLinker,
+    pub(crate) fetcher: BlockFetcher,
+    pub(crate) results: HeldResults,
+    pub(crate) memory: Arc<TaskMemory>,
+    pub(crate) slots: Arc<TaskSlots>,
+    /// The directory of the shuffle and spill files.
+    pub(crate) directory: PathBuf,
+}
+
+impl SheafExecutionEngine {
+    /// Returns the plan below a stage's writer, with the operators that this worker runs.
+    fn prepare_input(&self, stage: &Arc<dyn ExecutionPlan>, settings: &QuerySettings) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut input = stage.children()[0];
+        if settings.uncut {
+            // Skip the operator that merges the partitions.
+            input = input.children()[0];
+        }
+        let prepared = substitute_operators(Arc::clone(input))?.transform_up(|node| {
+            if let Some(reader) = node.downcast_ref::<ShuffleReaderExec>() {
+                reader.partition.iter().flatten().for_each(|block| self.local_shuffle.link_file(block));
+                let reader = BlockReaderExec::new(reader.clone(), self.fetcher.clone(), settings.block_bytes);
+                return Ok(Transformed::yes(Arc::new(reader) as Arc<dyn ExecutionPlan>));
+            }
+            let exchange = LocalExchangeExec::substitute(&node).filter(|_| settings.uncut);
+            Ok(exchange.map_or_else(|| Transformed::no(node), Transformed::yes))
+        });
+        Ok(prepared?.data)
+    }
+}
+
+impl ExecutionEngine for SheafExecutionEngine {
+    fn create_query_stage_exec(
+        &self,
+        job_id: JobId,
+        stage_id: usize,
+        task_id: usize,
+        global_output_partition_ids: Vec<usize>,
+        plan: Arc<dyn ExecutionPlan>,
+        work_dir: &str,
+        config: &SessionConfig,
+    ) -> Result<Arc<dyn QueryStageExecutor>> {
+        let settings = query_settings(config);
+        if !settings.replica_dir.is_empty() {
+            self.replicas.register_query(job_id.as_str(), &settings.replica_dir);
+        }
+        let token = self.cancellation_tokens.token(job_id.as_str());
+        let input = make_cancellable(self.prepare_input(&plan, &settings)?, &token)?;
+
+        // Ballista takes one slot for a task, however many partitions it has. An uncut task leaves the others free, so
+        // that the tasks of later queries reach the worker and ask for a share of the memory.
+        let partitions = if settings.uncut { 1 } else { input.output_partitioning().partition_count() };
+        let extra_slots = (1..partitions).map_while(|_| Arc::clone(&self.slots.free).try_acquire_owned().ok()).collect();
+
+        let assignment = match plan.output_partitioning() {
+            Partitioning::Hash(keys, count) if plan.is::<SortShuffleWriterExec>() => BlockAssignment::Hash(keys.clone(), *count),
+            _ => BlockAssignment::PassThrough(global_output_partition_ids),
+        };
+        let file = ShuffleFileId { query: job_id.to_string(), stage: stage_id, task: task_id as u64 };
+        let path = file.path_in(Path::new(work_dir));
+        let results = settings.uncut.then(|| self.results.clone());
+        let writer = Arc::new(TaskWriter { input, assignment, file, path, results, token });
+        Ok(Arc::new(TaskRunner { engine: self.clone(), settings, writer, extra_slots, metrics: OnceLock::new() }))
+    }
+}
+
+/// Executes one task of a query stage.
+struct TaskRunner {
+    engine: SheafExecutionEngine,
+    settings: QuerySettings,
+    writer: Arc<TaskWriter>,
+    /// The slots for the partitions after the first.
+    extra_slots: Vec<OwnedSemaphorePermit>,
+    /// The metrics, once the task has succeeded.
+    metrics: OnceLock<StageMetrics>,
+}
+
+/// Wakes Ballista's poll loop, which reports finished tasks but otherwise sleeps for a second. Ballista drops a task
+/// once its status is ready to be reported.
+impl Drop for TaskRunner {
+    fn drop(&mut self) {
+        self.extra_slots.clear();
+        self.engine.wake_signal.notify_one();
+    }
+}
+
+impl fmt::Debug for TaskRunner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.writer.file, f)
+    }
+}
+
+impl fmt::Display for TaskRunner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.writer.file.name())
+    }
+}
+
+#[async_trait]
+impl QueryStageExecutor for TaskRunner {
+    async fn execute_query_stage(&self, task_id: usize, context: Arc<TaskContext>) -> Result<Vec<ShuffleWritePartition>> {
+        let file = &self.writer.file;
+        tracing::debug!(query = file.query, stage = file.stage, task = task_id, "query task started");
+        if hold::is_enabled() {
+            let held = tokio::task::spawn_blocking(|| hold::wait_while_held("task", 0)).await;
+            let held = held.map_err(|error| DataFusionError::Execution(error.to_string()))?;
+            held.map_err(|error| DataFusionError::Execution(error.to_string()))?;
+        }
+        let written = tokio::select! {
+            biased;
+            () = self.writer.token.cancelled() => return Err(wrap_ballista_error(BallistaError::Cancelled)),
+            written = self.write_output(&context) => written,
+        };
+        let (partitions, file_bytes) = match written {
+            Ok(written) => written,
+            // Ballista reports a shared error in the form that `parse_task_error` reads, whatever its kind.
+            Err(error) => return Err(self.classify_error(DataFusionError::Shared(Arc::new(error))).await),
+        };
+        let mut metrics = StageMetrics::from_plan(self.writer.input.as_ref());
+        let pool = PeakRecordingPool::from_pool(context.memory_pool().as_ref());
+        metrics.peak_memory_bytes = pool.map_or(0, PeakRecordingPool::peak_reserved) as u64;
+        metrics.shuffled_bytes = file_bytes;
+        if !self.settings.replica_dir.is_empty() && !partitions.is_empty() {
+            if let Err(error) = self.engine.replicas.upload(file, &self.writer.path).await {
+                return Err(self.classify_error(DataFusionError::External(Box::new(error))).await);
+            }
+            metrics.replicated_bytes = file_bytes;
+        }
+        self.metrics.get_or_init(|| metrics);
+        tracing::debug!(query = file.query, stage = file.stage, task = task_id, "query task done");
+        Ok(partitions)
+    }
+
+    fn collect_plan_metrics(&self) -> Vec<MetricsSet> {
+        self.metrics.get().map(StageMetrics::encode).into_iter().collect()
+    }
+}
+
+impl TaskRunner {
+    /// Waits for memory, and runs the plan. Returns its blocks and the size of its shuffle file.
+    async fn write_output(&self, context: &Arc<TaskContext>) -> Result<(Vec<ShuffleWritePartition>, u64)> {
+        let SheafExecutionEngine { memory, slots, .. } = &self.engine;
+        let mut permit = memory.admit(&self.settings, 1 + self.extra_slots.len()).await?;
+        if self.settings.uncut {
+            // All partitions must run at once, or the exchanges would buffer the rows of the others.
+            return tokio::select! {
+                written = self.writer.write(usize::MAX, context) => written,
+                never = memory.share_on_demand(&mut permit, context.memory_pool()) => match never {},
+            };
+        }
+        let _spare_slot = self.settings.uses_python.then(|| slots.watch_task(&self.writer.file.query, permit.semaphore()));
+        self.writer.write(permit.num_permits(), context).await
+    }
+
+    /// Converts worker-local and transient errors into I/O errors, which Ballista's scheduler retries.
+    ///
+    /// A fetch failure is never reported as such. The scheduler would roll the stage back, and Ballista 55.0.0 then
+    /// returns the rows of the first attempt twice.
+    async fn classify_error(&self, error: DataFusionError) -> DataFusionError {
+        let Some(failure) = TaskFailure::classify(&error, &self.engine.directory) else { return error };
+        match failure.cause {
+            FailureCause::Disk => {
+                let query = &self.writer.file.query;
+                tracing::warn!(code = %DiagnosticCode::SpillFailed, query, error = failure.message, "a query task cannot use this worker's disk");
+            }
+            FailureCause::Access => {}
+            FailureCause::StoreOutage | FailureCause::Transient => tokio::time::sleep(RETRY_DELAY).await,
+        }
+        DataFusionError::IoError(std::io::Error::other(failure))
+    }
+}
+
+fn wrap_ballista_error(error: BallistaError) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}

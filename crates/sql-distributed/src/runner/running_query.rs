@@ -1,0 +1,152 @@
+//! Query submission: chooses how a plan runs on the current cluster, and restarts it when that choice fails.
+//!
+//! On one worker, the first attempt writes no replicas, and is [uncut](crate::stages::uncut) if it fits. Later attempts run in
+//! stages. They write the replicas that the query asks for once a worker has been lost, so that a job makes progress
+//! however often that happens.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ballista_core::serde::scheduler::PartitionLocation;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::prelude::{SessionConfig, SessionContext};
+use sheaf_data_shards::query::QueryProgress;
+use sheaf_data_storage::error::DataError;
+use sheaf_sql_planner::blocking::run_blocking;
+use tokio::sync::broadcast;
+
+use crate::config::{TASK_PARTITIONS_KEY, query_settings, without_compression};
+use crate::parse_task_error;
+use crate::planning::batch_size::fit_batches;
+use crate::scheduler::progress::QueryProgressTracker;
+use crate::scheduler::{QueryAttempt, QueryScheduler};
+use crate::stages::uncut;
+use crate::task_memory::count_scan_slots;
+
+/// The number of restarts after lost workers at which a query fails.
+const MAX_LOSSES: usize = 10;
+/// The time after which an uncut query is restarted in stages if other workers have joined.
+const MAX_UNCUT_TIME: Duration = Duration::from_secs(20);
+/// The number of tasks up to which each has one partition, even on fewer workers.
+const MIN_TASKS: usize = 8;
+
+/// A handle to a submitted query. Dropping it cancels the query and removes its shuffle data.
+pub(crate) struct RunningQuery {
+    submission: Submission,
+    attempt: QueryAttempt,
+    lost_workers: broadcast::Receiver<String>,
+}
+
+/// The parts of a query that all its attempts share.
+struct Submission {
+    scheduler: QueryScheduler,
+    name: String,
+    context: SessionContext,
+    plan: Arc<dyn ExecutionPlan>,
+    tracker: QueryProgressTracker,
+    /// The number of attempts that ended with the loss of a worker.
+    losses: usize,
+}
+
+impl QueryScheduler {
+    /// Submits a plan and returns a handle to the running query. Any task of the plan may run more than once.
+    pub(crate) async fn submit(
+        &self,
+        name: &str,
+        context: SessionContext,
+        plan: Arc<dyn ExecutionPlan>,
+        tracker: &QueryProgressTracker,
+    ) -> Result<RunningQuery, DataError> {
+        let plan = run_blocking(|| fit_batches(&context, plan)).map_err(|e| parse_task_error(&e.to_string()))?;
+        let lost_workers = self.subscribe_losses();
+        let submission =
+            Submission { scheduler: self.clone(), name: name.to_owned(), context, plan, tracker: tracker.clone(), losses: 0 };
+        // Concurrent queries share a worker task by task.
+        let attempt = submission.start(/* may_run_uncut */ self.is_idle()).await?;
+        Ok(RunningQuery { submission, attempt, lost_workers })
+    }
+}
+
+impl Submission {
+    async fn start(&self, may_run_uncut: bool) -> Result<QueryAttempt, DataError> {
+        self.tracker.lock().losses.check()?;
+        let workers = self.scheduler.active_workers().await;
+        let mut config = self.context.copied_config();
+        let mut settings = query_settings(&config);
+        settings.min_slots =
+            run_blocking(|| count_scan_slots(&self.plan, &workers)).map_err(|e| parse_task_error(&e.to_string()))?;
+        // Python calls block their threads, and a query that is short of memory needs the smallest tasks.
+        let may_combine = !settings.uses_python && settings.build_bytes > 0 && settings.min_slots <= 1;
+
+        if let [worker] = workers.as_slice()
+            && self.losses == 0
+            && self.scheduler.expected_workers() <= 1
+        {
+            let fits = || uncut::fits_worker(&self.plan, config.options(), *worker).map_err(|e| parse_task_error(&e.to_string()));
+            settings.uncut = may_run_uncut && may_combine && run_blocking(fits)?;
+            settings.replica_dir.clear();
+            config = without_compression(config);
+        }
+        if may_combine {
+            config = combine_partitions(config, workers.len());
+        }
+        let config = config.with_option_extension(settings);
+        self.scheduler.start_attempt(&self.name, self.context.clone(), config, Arc::clone(&self.plan), &self.tracker).await
+    }
+}
+
+/// Lets a task have a worker's share of the partitions, as far as the worker has free slots. The task writes one block
+/// per output partition, so the number of blocks follows the number of workers instead of their threads.
+fn combine_partitions(config: SessionConfig, workers: usize) -> SessionConfig {
+    let partitions = config.target_partitions().div_ceil(workers.max(MIN_TASKS));
+    config.set_usize(TASK_PARTITIONS_KEY, partitions)
+}
+
+impl RunningQuery {
+    /// Waits for the query to end, calling `progress` periodically, and returns the locations of the final stage's
+    /// output.
+    pub(crate) async fn wait(
+        &mut self,
+        mut progress: impl FnMut(QueryProgress) + Send,
+    ) -> Result<Vec<PartitionLocation>, DataError> {
+        let deadline = Instant::now() + MAX_UNCUT_TIME;
+        loop {
+            let is_uncut = self.attempt.settings.uncut;
+            let is_replicated = !self.attempt.settings.replica_dir.is_empty();
+            let reason = tokio::select! {
+                biased;
+                outcome = self.attempt.wait(&mut progress) => match outcome {
+                    Err(DataError::Memory { message, .. }) if is_uncut => message,
+                    outcome => return outcome,
+                },
+                lost = self.lost_workers.recv(), if !is_replicated => {
+                    // An error means that notifications were missed, so assume that data was lost.
+                    if let Ok(worker) = lost && !is_uncut && !self.attempt.has_data_on(&worker).await {
+                        continue;
+                    }
+                    self.submission.losses += 1;
+                    "a worker was lost".to_owned()
+                }
+                () = wait_for_more_workers(&self.submission.scheduler, deadline), if is_uncut => "workers have joined".to_owned(),
+            };
+            if self.submission.losses == MAX_LOSSES {
+                return Err(DataError::internal("query", format!("workers were lost during each of {MAX_LOSSES} attempts")));
+            }
+            tracing::info!(reason, "a query is restarted in stages");
+            self.attempt = self.submission.start(/* may_run_uncut */ false).await?;
+        }
+    }
+
+    /// Returns the number of rows that passed through the last shuffle of the plan. The query must have succeeded.
+    pub(crate) async fn final_stage_input_rows(&self) -> Result<u64, DataError> {
+        self.attempt.final_stage_input_rows().await
+    }
+}
+
+/// Returns once the deadline has passed and there are several workers.
+async fn wait_for_more_workers(scheduler: &QueryScheduler, deadline: Instant) {
+    tokio::time::sleep_until(deadline.into()).await;
+    while scheduler.active_workers().await.len() < 2 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}

@@ -1,0 +1,69 @@
+//! Single-task execution of a job's small query.
+//!
+//! One task computes and writes all rows, so there is no shuffle and nothing to replicate.
+
+use std::sync::Arc;
+
+use sheaf_data_shards::plan::{DatasetPlan, SingleTaskPlan};
+use sheaf_data_shards::query::{QueryProgress, to_data_error};
+use sheaf_data_storage::error::DataError;
+
+use super::prepare::PreparedRows;
+use crate::DistributedQueryRunner;
+use crate::shards::bucket::{BucketExec, BucketSpec};
+use crate::shards::commit_markers::CommitMarkerStore;
+use crate::shards::shard_writer::{ShardWriterOptions, ShardsExec};
+use crate::task_memory::{MemoryMode, task_bytes};
+use crate::tuning::QueryTuning;
+
+/// Minimum ratio of the task's memory to the number of bytes that the query reads.
+const MIN_MEMORY_RATIO: usize = 8;
+
+impl DistributedQueryRunner {
+    /// Runs the query as a single task, with the buckets and the writer of the distributed plan.
+    ///
+    /// Returns `None` if the task has too little memory; the caller then runs the distributed plan.
+    pub(crate) async fn run_single_task(
+        &self,
+        (dataset_plan, single_task): (&DatasetPlan, &SingleTaskPlan),
+        mut buckets: BucketSpec,
+        mut writer: ShardWriterOptions,
+        report: &mut (impl FnMut(QueryProgress) + Send),
+    ) -> Result<Option<PreparedRows>, DataError> {
+        let (input, task_bytes) = (&dataset_plan.dataset, task_bytes(&self.wait_for_workers(report).await));
+        if single_task.bytes > task_bytes / MIN_MEMORY_RATIO {
+            return Ok(None);
+        }
+        // Shards become one bucket, in a directory of its own, because a distributed attempt may have committed others. The
+        // buckets of an output affect its bytes, so they stay.
+        if writer.output.is_none() {
+            writer.output_dir = format!("{}/whole", writer.output_dir.trim_end_matches('/'));
+            writer.single_task_bucket_bits = Some(std::mem::take(&mut buckets.bits));
+        }
+        let bucketed = BucketExec::try_new(Arc::clone(&single_task.plan), buckets).map_err(|e| to_data_error(&e))?;
+        let plan = Arc::new(ShardsExec::new(Arc::new(bucketed), writer.clone()));
+        let session = self
+            .session(dataset_plan, &QueryTuning { partitions: 1, task_bytes, mode: MemoryMode::HashJoins, replica_dir: None });
+        // Hold back the final progress report until the row count has been read from the commit marker.
+        let report_unfinished = |progress: QueryProgress| {
+            if progress.stages_done == 0 {
+                report(progress);
+            }
+        };
+        match self.scheduler.submit("prepare", session, plan, &self.tracker).await?.wait(report_unfinished).await {
+            Err(DataError::Memory { message, .. }) => {
+                tracing::info!(
+                    reason = message,
+                    "the query needs more memory than one task has; running the distributed plan instead"
+                );
+                return Ok(None);
+            }
+            result => result?,
+        };
+        let markers = CommitMarkerStore::new(&self.execution.stores, &writer.output_dir).read_all().await?;
+        let dataset = self.collect_buckets(input, &writer, &markers).await?;
+        self.tracker.lock().record_single_task_rows(dataset.rows());
+        report(QueryProgress { stages: 1, stages_done: 1, tasks: 1, tasks_done: 1 });
+        Ok(Some(dataset))
+    }
+}

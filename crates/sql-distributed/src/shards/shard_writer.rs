@@ -1,0 +1,229 @@
+//! The shard writer: the final operator of a job's query, which stores the result as Parquet files.
+//!
+//! Each input row carries its *bucket*, the top bits of its hash. The writer sorts each bucket into *canonical order*
+//! (by that hash, so that the order does not depend on the cluster) and writes it as one or more files. For a job that
+//! only writes, these are the fragments of its output (see the `bucket_output` module).
+//!
+//! A bucket is committed by its commit marker, which is written after its files. File names contain a hash of the
+//! content, so a repeated or abandoned attempt cannot change a committed bucket.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, UInt32Array, UInt64Array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::execution_plan::EmissionType;
+use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use futures::StreamExt;
+use serde::{Deserialize, Serialize};
+use sheaf_data_shards::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
+use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_sql_planner::unary;
+use sheaf_sql_planner::unary::unknown_partitioning;
+
+use super::bucket::external_error;
+use super::bucket_output::BucketOutput;
+use super::bucket_spill::{BucketBuffer, BucketRows};
+use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
+use super::external_sort::{ExternalSort, MAX_SORT_BYTES, RunMerger};
+
+/// The size in bytes at which a bucket continues in a new file, regardless of the available memory.
+const MAX_FILE_BYTES: usize = 256 << 20;
+
+/// The configuration of the shard writer.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ShardWriterOptions {
+    /// The store directory for the job's prepared rows.
+    #[serde(rename = "area")]
+    pub(crate) output_dir: String,
+    /// The columns that determine the canonical order of rows.
+    #[serde(rename = "by")]
+    pub(crate) ordering: RowOrdering,
+    /// Number of rows per shard.
+    pub(crate) shard_rows: u32,
+    /// Set for single-task execution, where one bucket holds all rows. The value is the number of bucket bits that a
+    /// distributed run would use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "whole")]
+    pub(crate) single_task_bucket_bits: Option<u32>,
+    /// The output that is written in place of shards.
+    pub(crate) output: Option<Box<BucketOutput>>,
+}
+
+/// An operator that writes buckets, and outputs one row for each bucket that it wrote.
+#[derive(Debug)]
+pub(crate) struct ShardsExec {
+    input: Arc<dyn ExecutionPlan>,
+    options: ShardWriterOptions,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl ShardsExec {
+    pub(crate) fn new(input: Arc<dyn ExecutionPlan>, options: ShardWriterOptions) -> Self {
+        let properties = Arc::new(PlanProperties::new(
+            EquivalenceProperties::new(output_schema()),
+            unknown_partitioning(&input),
+            EmissionType::Final,
+            input.properties().boundedness,
+        ));
+        Self { input, options, properties, metrics: ExecutionPlanMetricsSet::new() }
+    }
+
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
+        Ok(Self::new(input, self.options.clone()))
+    }
+
+    pub(crate) fn options(&self) -> &ShardWriterOptions {
+        &self.options
+    }
+}
+
+/// Returns the output schema: the bucket number and its row count.
+fn output_schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![Field::new("bucket", DataType::UInt32, false), Field::new("rows", DataType::UInt64, false)]))
+}
+
+impl DisplayAs for ShardsExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let files = if self.options.output.is_some() { "output" } else { "shards" };
+        write!(f, "ShardsExec: files={files}")
+    }
+}
+
+impl ExecutionPlan for ShardsExec {
+    // Implements the methods that are common to all operators with one input.
+    unary!();
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let input = self.input.execute(partition, Arc::clone(&context))?;
+        let stores = context.session_config().get_extension::<StoreRegistry>();
+        let stores = stores.ok_or_else(|| {
+            DataFusionError::Internal("no object stores are configured in this process to write shards to".to_owned())
+        })?;
+        let memory = MemoryConsumer::new(format!("shards[{partition}]")).with_can_spill(true).register(context.memory_pool());
+        let writer = PartitionWriter { stores: StoreRegistry::clone(&stores), options: self.options.clone(), memory, context };
+        let output = futures::stream::once(writer.write(input, MetricBuilder::new(&self.metrics).spilled_bytes(partition)));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(output_schema(), output)))
+    }
+}
+
+/// Writes the buckets of one partition.
+struct PartitionWriter {
+    stores: StoreRegistry,
+    options: ShardWriterOptions,
+    memory: MemoryReservation,
+    context: Arc<TaskContext>,
+}
+
+impl PartitionWriter {
+    /// Buffers all input rows, and then writes and commits each bucket that is not committed yet.
+    async fn write(self, mut input: SendableRecordBatchStream, spilled_bytes: Count) -> Result<RecordBatch> {
+        let Self { stores, options, memory, context } = self;
+        let markers = CommitMarkerStore::new(&stores, &options.output_dir);
+        let committed = markers.committed_buckets().await.map_err(external_error)?;
+        let budget = match context.memory_pool().memory_limit() {
+            MemoryLimit::Finite(bytes) => bytes,
+            MemoryLimit::Infinite | MemoryLimit::Unknown => MAX_SORT_BYTES,
+        };
+        let disk = Arc::clone(&context.runtime_env().disk_manager);
+        let schema = Arc::new(Schema::new(input.schema().fields()[..input.schema().fields().len() - 1].to_vec()));
+        let mut buffer = BucketBuffer::new(input.schema(), memory, budget, Arc::clone(&disk));
+        while let Some(batch) = input.next().await {
+            buffer.add(batch?)?;
+        }
+        // An exhausted input may still hold memory.
+        drop(input);
+        let sort = ExternalSort { schema, ordering: options.ordering.clone(), budget, disk };
+        let (mut buckets, mut rows) = (Vec::new(), Vec::new());
+        let partition_bits = options.output.as_ref().map_or(0, |output| output.partition_bits);
+        let mut groups_by_bucket: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+        for group in buffer.buckets() {
+            groups_by_bucket.entry(group >> partition_bits).or_default().push(group);
+        }
+        for (bucket, groups) in groups_by_bucket {
+            if committed.contains(&bucket) {
+                continue;
+            }
+            let marker = match &options.output {
+                Some(output) => output.write(&stores, &sort, &mut buffer, &groups).await?,
+                None => write_bucket(&stores, &options, &sort, bucket, buffer.take_bucket(bucket)?).await?,
+            };
+            markers.commit(&marker).await.map_err(external_error)?;
+            buckets.push(bucket);
+            rows.push(marker.rows());
+        }
+        spilled_bytes.add(buffer.spilled_bytes);
+        Ok(RecordBatch::try_new(output_schema(), vec![Arc::new(UInt32Array::from(buckets)), Arc::new(UInt64Array::from(rows))])?)
+    }
+}
+
+/// Sorts, encodes and stores a bucket, and returns the marker that commits it.
+async fn write_bucket(
+    stores: &StoreRegistry,
+    options: &ShardWriterOptions,
+    sort: &ExternalSort,
+    bucket: u32,
+    rows: BucketRows,
+) -> Result<CommitMarker> {
+    // A bucket in memory is sorted at once. A spilled one arrives in pieces from the merger of an external sort.
+    let (row_count, mut next_rows, mut merger) = match rows {
+        BucketRows::InMemory(mut batch) => {
+            batch.remove_column(batch.num_columns() - 1);
+            (batch.num_rows(), Some(SortedRows::sort(batch, &options.ordering).map_err(external_error)?), None)
+        }
+        // If a query was wrongly estimated to be small, the distributed plan is faster than an external sort in one
+        // task.
+        BucketRows::Spilled(_) if options.single_task_bucket_bits.is_some() => {
+            return Err(DataFusionError::ResourcesExhausted("the result does not fit in the memory of one task".to_owned()));
+        }
+        BucketRows::Spilled(segments) => {
+            let row_count: usize = segments.iter().map(|segment| segment.rows).sum();
+            let mut merger = sort.sort(&segments).await?;
+            (row_count, merger.next_rows()?, Some(merger))
+        }
+    };
+    // A file is encoded in memory before it is stored.
+    let file_bytes = (sort.budget / 8).min(MAX_FILE_BYTES);
+    let layout = BucketLayout {
+        ordering: options.ordering.clone(),
+        shard_rows: options.shard_rows as usize,
+        single_file_bucket_bits: options.single_task_bucket_bits,
+        target_file_bytes: file_bytes,
+    };
+    let (mut encoder, mut files) = (BucketEncoder::new(layout, row_count), Vec::new());
+    while let Some(rows) = next_rows {
+        for file in encoder.push(rows).map_err(external_error)? {
+            let name = file.name(bucket as usize);
+            let location = stores.canonical(&format!("{}/{name}", options.output_dir)).map_err(external_error)?;
+            files.push(BucketFile { name, bytes: file.bytes.len() as u64, row_groups: file.groups });
+            stores.put_with_block_checksums(&location, file.bytes.into()).await.map_err(external_error)?;
+        }
+        tokio::task::yield_now().await;
+        next_rows = merger.as_mut().map_or(Ok(None), RunMerger::next_rows)?;
+    }
+    Ok(CommitMarker {
+        bucket,
+        repeated_keys: NonZeroU64::new(encoder.repeated_keys),
+        digest: format!("{:032x}", encoder.finish().map_err(external_error)?),
+        files,
+        fragments: Vec::new(),
+    })
+}
