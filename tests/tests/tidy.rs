@@ -8,48 +8,54 @@ use std::path::{Path, PathBuf};
 
 /// The crates and their layers. A crate may depend only on crates in lower layers.
 const CRATE_LAYERS: &[(&str, u32)] = &[
+    ("cluster-scheduler", 0),
     ("errors", 0),
-    ("cluster", 0),
     ("text", 0),
-    ("numeric", 1),
     ("model-spec", 1),
+    ("numeric", 1),
     ("proto", 1),
-    ("table-spec", 2),
+    ("cluster-runtime", 2),
+    ("data-demo", 2),
     ("learn-core", 2),
-    ("runtime", 2),
-    ("demo-data", 2),
-    ("spark", 3),
-    ("storage", 3),
-    ("trees", 3),
-    ("statistics", 3),
-    ("formats", 4),
+    ("table-spec", 2),
+    ("data-storage", 3),
+    ("forecast", 3),
+    ("learn-statistics", 3),
+    ("learn-trees", 3),
+    ("sql-core", 3),
+    ("sql-syntax", 3),
+    ("cluster-consensus", 4),
+    ("data-formats", 4),
     ("learn", 4),
-    ("consensus", 4),
-    ("python", 4),
-    ("sql", 5),
-    ("job", 5),
-    ("output", 5),
-    ("adbc", 5),
-    ("dataset", 6),
-    ("registry", 6),
-    ("providers", 6),
-    ("dataflow", 7),
-    ("query", 7),
-    ("requests", 7),
-    ("alerts", 7),
-    ("report", 7),
-    ("score", 8),
-    ("model-interop", 8),
-    ("ui", 8),
-    ("coordinator", 9),
-    ("worker", 9),
-    ("serve", 9),
-    ("client", 10),
-    ("tests", 11),
+    ("python-host", 4),
+    ("sql-spill", 4),
+    ("data-adbc", 5),
+    ("data-output", 5),
+    ("job-spec", 5),
+    ("sql-functions", 5),
+    ("cluster-providers", 6),
+    ("model-registry", 6),
+    ("sql-operators", 6),
+    ("sql-spark", 6),
+    ("cluster-requests", 7),
+    ("model-alerts", 7),
+    ("model-report", 7),
+    ("sql-planner", 7),
+    ("data-shards", 8),
+    ("data-features", 9),
+    ("sql-distributed", 9),
+    ("cluster-ui", 10),
+    ("model-interop", 10),
+    ("model-score", 10),
+    ("coordinator", 11),
+    ("model-serve", 11),
+    ("worker", 11),
+    ("client", 12),
+    ("tests", 13),
 ];
 
 /// The crates that compute models. Their results must not depend on the machine.
-const NUMERICAL_CRATES: [&str; 7] = ["numeric", "text", "model-spec", "learn-core", "statistics", "trees", "learn"];
+const NUMERICAL_CRATES: [&str; 7] = ["numeric", "text", "model-spec", "learn-core", "learn-statistics", "learn-trees", "learn"];
 
 /// The maximum length of a crate's `src` directory, including its unit tests.
 const MAX_CRATE_LINES: usize = 40_000;
@@ -163,12 +169,9 @@ fn every_logged_warning_has_a_diagnostic_code() {
 fn plan_traversals_are_type_erased() {
     let generic_uses = ["TreeNode,", "TreeNode}", "TreeNode;", ".map_expressions(", ".transform_up_with_subqueries("];
     let is_generic = |file: &SourceFile| file.stem() != "traversal" && generic_uses.iter().any(|text| file.code().contains(text));
-    let files = ["sql", "query"].into_iter().flat_map(read_crate_sources);
+    let files = ["sql-core", "sql-operators", "sql-planner", "sql-distributed"].into_iter().flat_map(read_crate_sources);
     let paths: Vec<String> = files.filter(is_generic).map(|file| file.path).collect();
-    assert!(
-        paths.is_empty(),
-        "use `sheaf_sql_planner::traversal`, which compiles each traversal once, in these files: {paths:#?}"
-    );
+    assert!(paths.is_empty(), "use `sheaf_sql_core::traversal`, which compiles each traversal once, in these files: {paths:#?}");
 }
 
 #[test]
@@ -209,9 +212,10 @@ fn crates_depend_only_on_lower_layers() {
 
 #[test]
 fn scoring_crates_do_not_depend_on_server_crates() {
-    for name in ["storage", "formats", "sql", "dataset", "dataflow", "output", "registry", "requests", "model-interop", "score"] {
+    let data_layer = CRATE_LAYERS.iter().map(|(name, _)| *name).filter(|name| name.starts_with("data-"));
+    for name in data_layer.chain(["sql-planner", "cluster-requests", "model-registry", "model-interop", "model-score"]) {
         let manifest = read_manifest(name);
-        for server in ["sheaf-query", "sheaf-proto", "ballista", "tonic"] {
+        for server in ["sheaf-sql-distributed", "sheaf-proto", "ballista", "tonic"] {
             assert!(!manifest.contains(server), "{name} must not depend on {server}");
         }
     }
@@ -234,8 +238,11 @@ fn serve_does_not_depend_on_ballista_transitively() {
     let graph = read_locked_dependencies();
     let find_ballista =
         |package: &str| find_reachable(&graph, package).into_iter().find(|name| name.starts_with("ballista")).map(str::to_owned);
-    assert!(graph.contains_key("sheaf-serve") && find_ballista("sheaf-client").is_some(), "Cargo.lock was not parsed correctly");
-    assert_eq!(find_ballista("sheaf-serve"), None, "find the path with `cargo tree -p sheaf-model-serve -i ballista-core`");
+    assert!(
+        graph.contains_key("sheaf-model-serve") && find_ballista("sheaf-client").is_some(),
+        "Cargo.lock was not parsed correctly"
+    );
+    assert_eq!(find_ballista("sheaf-model-serve"), None, "find the path with `cargo tree -p sheaf-model-serve -i ballista-core`");
 }
 
 /// Asserts that a crate does not depend on a package, even indirectly or in its tests.
@@ -248,12 +255,12 @@ fn assert_independent(graph: &BTreeMap<String, BTreeSet<String>>, name: &str, ba
     );
 }
 
-/// Editing a learner must not rebuild these crates.
+/// Editing a learner must not rebuild these crates, or those that they depend on.
 #[test]
 fn storage_formats_sql_and_rpc_do_not_depend_on_the_learners() {
     let graph = read_locked_dependencies();
-    for name in ["storage", "formats", "output", "spark", "sql", "dataset", "query", "proto", "runtime", "consensus"] {
-        for learners in ["sheaf-learn", "sheaf-learn-core", "sheaf-statistics", "sheaf-trees"] {
+    for name in ["data-output", "data-shards", "sql-distributed", "proto", "cluster-runtime", "cluster-consensus"] {
+        for learners in ["sheaf-learn", "sheaf-learn-core", "sheaf-learn-statistics", "sheaf-learn-trees"] {
             assert_independent(&graph, name, learners);
         }
     }
@@ -262,7 +269,7 @@ fn storage_formats_sql_and_rpc_do_not_depend_on_the_learners() {
 #[test]
 fn rpc_does_not_depend_on_datafusion() {
     let graph = read_locked_dependencies();
-    for name in ["proto", "runtime"] {
+    for name in ["proto", "cluster-runtime"] {
         assert_independent(&graph, name, "datafusion-common");
     }
 }
@@ -333,7 +340,7 @@ fn find_declaring_files(name: &str, constant: &str) -> Vec<SourceFile> {
 
 #[test]
 fn every_learner_feature_step_and_check_is_registered() {
-    for (name, constant, at_least) in [("learn", "ENTRY", 8), ("job", "STEP", 20), ("job", "KIND", 9)] {
+    for (name, constant, at_least) in [("learn", "ENTRY", 8), ("job-spec", "STEP", 20), ("job-spec", "KIND", 9)] {
         let (declaring, sources) = (find_declaring_files(name, constant), read_crate_sources(name));
         assert!(declaring.len() >= at_least, "only {} files of {name} declare `{constant}`", declaring.len());
         let count_entries = |registry: &&SourceFile| registry.code().matches(&format!("::{constant},")).count();
@@ -360,7 +367,7 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
     }
     // The names in the `ambiguous` lists also have unrelated meanings.
     let ambiguous = ["sql", "drop", "keep", "normalize", "standardize", "power", "pca", "select", "binarize", "python"];
-    for step in find_declaring_files("job", "STEP").iter().filter(|step| !ambiguous.contains(&step.stem())) {
+    for step in find_declaring_files("job-spec", "STEP").iter().filter(|step| !ambiguous.contains(&step.stem())) {
         allow_only_in(step.stem(), &step.path);
     }
     let ambiguous = ["length", "null_fraction", "range", "regex", "sql"];
@@ -386,7 +393,7 @@ fn no_file_matches_on_every_model_variant() {
 
 #[test]
 fn pure_crates_use_no_io_clocks_or_threads() {
-    for name in NUMERICAL_CRATES.into_iter().chain(["cluster"]) {
+    for name in NUMERICAL_CRATES.into_iter().chain(["cluster-scheduler"]) {
         let manifest = read_manifest(name);
         let dependencies = manifest.split("[dev-dependencies]").next().unwrap();
         for banned in ["tokio", "tonic", "arrow", "rand", "chrono", "object_store"] {

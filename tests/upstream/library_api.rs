@@ -82,7 +82,7 @@ fn extension_options_lose_their_prefix() {
     assert_eq!(
         keys,
         ["answer"],
-        "fixed upstream: generate the query settings in crates/sql-planner/src/settings.rs with `extensions_options!`"
+        "fixed upstream: generate the query settings in crates/sql-core/src/settings.rs with `extensions_options!`"
     );
 }
 

@@ -231,7 +231,7 @@ pub(super) fn preparation_job(
         ignore: Vec::new(),
         ..job.columns.clone()
     };
-    let forecast = job.forecast.as_ref().map(|forecast| forecast.selecting(sheaf_table_spec::forecast::ExampleSelection::Latest));
+    let forecast = job.forecast.as_ref().map(|forecast| forecast.selecting(sheaf_forecast::ExampleSelection::Latest));
     // Normalize the name and seed, so that jobs that prepare the same rows compare equal and share them.
     Ok((Job { columns, forecast, name: "compare".to_owned(), seed: 0, ..job }, roots))
 }

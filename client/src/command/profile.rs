@@ -17,9 +17,10 @@ use sheaf_job_spec::file::parse_query_param;
 use sheaf_learn_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
 use sheaf_model_report::format;
 use sheaf_model_report::table::ColumnAlign;
-use sheaf_sql_planner::sql::select_all_sql;
+use sheaf_sql_planner::frontend::select_all_sql;
+use sheaf_sql_syntax::PREPARED;
 use sheaf_table_spec::column_names::match_column;
-use sheaf_table_spec::{PREPARED, TableFormat as FileFormat, TableSpec, quote_identifier, quote_literal};
+use sheaf_table_spec::{TableFormat as FileFormat, TableSpec, quote_identifier, quote_literal};
 
 use super::preview::is_job_file;
 use super::python::{CodeSnapshot, pin_job};

@@ -12,10 +12,10 @@ use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_data_storage::stores::is_remote;
 use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_forecast::SurveyPurpose;
 use sheaf_job_spec::Job;
 use sheaf_model_registry::models::ModelRecord;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_table_spec::forecast::SurveyPurpose;
 use sheaf_table_spec::{CONNECTION_SCHEME, JobParam, TableFormat, TableSpec};
 
 use super::setup;

@@ -6,11 +6,12 @@ use serde_json::json;
 use sheaf_errors::{ExitReason, JobError};
 use sheaf_job_spec::sql_script::references::{find_paths, find_references};
 use sheaf_job_spec::sql_script::session::{analyze_statement, find_parameters};
-use sheaf_sql_spark::error::SparkSqlError;
+use sheaf_sql_functions::error::SparkSqlError;
 use sheaf_sql_spark::syntax::tree;
 use sheaf_sql_spark::translate::name_expression;
-use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
-use sheaf_table_spec::{SqlDialect, SqlQuery};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_table_spec::SqlDialect;
 
 use super::print_raw;
 use super::sql_models::statement_error;

@@ -19,10 +19,11 @@ use sheaf_model_report::format;
 use sheaf_model_report::table::ColumnAlign;
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
-use sheaf_sql_planner::functions::catalog::SqlFunctionInfo;
+use sheaf_sql_functions::default_dialect::catalog::SqlFunctionInfo;
 use sheaf_sql_planner::session::list_functions;
-use sheaf_table_spec::table_change::ChangeCounts;
-use sheaf_table_spec::{SqlDialect, SqlQuery};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::table_change::ChangeCounts;
+use sheaf_table_spec::SqlDialect;
 use tonic::{Status, Streaming};
 
 use super::diagnostics::source_map;

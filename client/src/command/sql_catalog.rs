@@ -9,7 +9,8 @@ use sheaf_job_spec::sql_script::references::find_paths;
 use sheaf_job_spec::sql_script::statements::CatalogStatement;
 use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
 use sheaf_proto::v1;
-use sheaf_table_spec::{JobParam, SqlQuery, TableSpec};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_table_spec::{JobParam, TableSpec};
 
 use super::python::{CodeSnapshot, pin_job};
 use super::scoring_input::implicit_root;

@@ -7,8 +7,9 @@ use sheaf_job_spec::sql_script::references::{find_references, is_same_name, qual
 use sheaf_job_spec::sql_script::statements::{CatalogStatement, CreateTarget, ExistingObjectRule, ObjectKind, ShowStatement};
 use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
 use sheaf_proto::v1;
-use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{SqlQuery, TableSpec, quote_identifier};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_table_spec::{TableSpec, quote_identifier};
 
 use super::print_warning;
 use super::sql_catalog::{add_to_request, mentions, select_mentioned};

@@ -6,8 +6,8 @@ use arrow_schema::{DataType, Schema};
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_errors::JobError;
 use sheaf_errors::suggest::suggest_name;
+use sheaf_sql_functions::values::types::canonical_type;
 use sheaf_sql_planner::store_assignment::{cast_sql, spark_type_sql};
-use sheaf_sql_spark::types::canonical_type;
 use sheaf_table_spec::{SqlDialect, quote_identifier};
 
 use super::state::{CatalogTable, statement_error};

@@ -11,7 +11,8 @@ use sheaf_job_spec::Job;
 use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
 use sheaf_job_spec::sql_script::references::{find_references, is_same_name, qualify_references};
 use sheaf_model_registry::models::ModelRegistry;
-use sheaf_table_spec::{PREPARED, SqlDialect, SqlQuery, TableFormat, TableSpec};
+use sheaf_sql_syntax::{PREPARED, SqlQuery};
+use sheaf_table_spec::{SqlDialect, TableFormat, TableSpec};
 
 use super::columns::select_no_rows;
 use super::state::{CATALOG_NAME, CatalogObject, CatalogState, TableOwnership, qualify, split_name, statement_error};

@@ -13,9 +13,10 @@ use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
 use sheaf_job_spec::sql_script::statements::{ExistingObjectRule, ObjectKind};
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::open_table::open_table;
-use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::table_change::changed_table;
-use sheaf_table_spec::{SparkOutput, SqlQuery, TableFormat, TableSpec, WriteMode, WriteOptions};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_syntax::table_change::changed_table;
+use sheaf_table_spec::{SparkOutput, TableFormat, TableSpec, WriteMode, WriteOptions};
 
 use super::columns::{check_same_columns, list_columns, list_file_types};
 use super::inherited;

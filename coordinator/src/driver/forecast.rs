@@ -7,10 +7,10 @@ use sheaf_data_features::plan::plan;
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError};
+use sheaf_forecast::ExampleSelection;
 use sheaf_job_spec::checks::outcome::CheckOutcome;
 use sheaf_job_spec::{Job, PeriodStart, PredictSection, SplitSpec, TimeSplit};
 use sheaf_model_registry::models::ModelId;
-use sheaf_table_spec::forecast::ExampleSelection;
 
 use super::forecast_series::{check_series, resolve_calendar, too_short_error};
 use super::job_report::describe_failed_checks;

@@ -6,10 +6,10 @@ use sheaf_data_features::plan::{find_stored_zone, plan};
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::{ExecutionError, JobError};
+use sheaf_forecast::{SeriesSizes, SeriesSurvey, SurveyPurpose};
 use sheaf_job_spec::{Job, SplitSpec};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
-use sheaf_table_spec::forecast::{SeriesSizes, SeriesSurvey, SurveyPurpose};
 
 use super::{DatasetRole, JobDriver, phases};
 

@@ -9,6 +9,7 @@ use sheaf_data_features::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_data_features::split::SplitRule;
 use sheaf_data_features::statistics::forecast::first_values_request;
 use sheaf_errors::ExecutionError;
+use sheaf_forecast::ExampleSelection;
 use sheaf_job_spec::forecast::{ForecastSpec, ORIGIN_COLUMN, SERIES_COLUMN};
 use sheaf_job_spec::{Job, SplitSpec};
 use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics};
@@ -16,7 +17,6 @@ use sheaf_learn_core::shard::DataSplit;
 use sheaf_learn_statistics::examples::ExamplesOutput;
 use sheaf_model_registry::job_result::{ForecastSummary, SampleSeries};
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_table_spec::forecast::ExampleSelection;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 use super::JobDriver;

@@ -9,7 +9,7 @@ use sheaf_job_spec::{Job, PromotionRule};
 use sheaf_learn::metrics::intervals::MetricDifference;
 use sheaf_model_registry::job_result::{self, PromotionResult};
 use sheaf_model_registry::models::{AliasChangeReason, ModelId, ModelRegistry};
-use sheaf_sql_planner::sql::prepare_diff::first_changed_column;
+use sheaf_sql_planner::frontend::prepare_diff::first_changed_column;
 
 use super::JobDriver;
 use super::model_analysis::ModelAnalysis;

@@ -20,7 +20,7 @@ use sheaf_proto::v1::query_service_server::QueryService;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_sql_distributed::{DistributedQueryRunner, ExplainMode};
-use sheaf_table_spec::sql_models::{ModelCallScope, SqlModels};
+use sheaf_sql_syntax::sql_models::{ModelCallScope, SqlModels};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;

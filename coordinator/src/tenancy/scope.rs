@@ -13,8 +13,8 @@ use sheaf_cluster_scheduler::replicated_state::JobRecord;
 use sheaf_data_storage::documents::join;
 use sheaf_errors::ExecutionError;
 use sheaf_model_registry::models::ModelRegistry;
+use sheaf_sql_operators::expressions::model_source::ModelSource;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::model_source::ModelSource;
 use tonic::{Response, Status};
 
 use super::locations::{namespace_directory, resolve_namespace};

@@ -20,7 +20,8 @@ use sheaf_job_spec::{CheckSpec, Job};
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_statistics::counts::CountsOutput;
 use sheaf_learn_statistics::duplicates::DuplicatesOutput;
-use sheaf_table_spec::{ColumnRoles, PREPARED, SqlQuery, TableSpec, quote_identifier};
+use sheaf_sql_syntax::{PREPARED, SqlQuery};
+use sheaf_table_spec::{ColumnRoles, TableSpec, quote_identifier};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::{FeatureType, FitError, expression};

@@ -29,11 +29,11 @@ use sheaf_data_storage::error::DataError;
 use sheaf_errors::{ErrorKind, JobError};
 use sheaf_job_spec::Job;
 use sheaf_job_spec::forecast::ForecastSpec;
+use sheaf_sql_operators::expressions::models::with_model_functions;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::models::with_model_functions;
+use sheaf_sql_planner::frontend::scoring::{self, JobQuery, ScoringAdaptation};
+use sheaf_sql_planner::frontend::{self, PlannedQuery, SqlTable};
 use sheaf_sql_planner::open_table::{self, PruningQuery};
-use sheaf_sql_planner::sql::scoring::{self, JobQuery, ScoringAdaptation};
-use sheaf_sql_planner::sql::{self, PlannedQuery, SqlTable};
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::python::PythonCall;
 
@@ -227,7 +227,7 @@ async fn plan_once(
     now_ns: i64,
     is_legacy_retry: bool,
 ) -> Result<DatasetPlan, DataError> {
-    let session = sql::with_python_functions(&execution.create_session(now_ns), &job.functions)?;
+    let session = frontend::with_python_functions(&execution.create_session(now_ns), &job.functions)?;
     let session = with_model_functions(&session, &job.sql_models, &execution.models)?;
     let mut input = QueryInputs::open(job, execution, now_ns).await?;
     let mut adaptation = input.adapt_for_scoring(job, &session, now_ns).await?;
@@ -239,7 +239,7 @@ async fn plan_once(
     }
     let QueryInputs { query: JobQuery { path, sql: statement, views: view_definitions }, open_tables } = input;
     let sql_tables: Vec<_> = open_tables.iter().map(|(name, table)| to_sql_table(name, table)).collect();
-    let mut query = sql::plan(&session, &sql_tables, &view_definitions, &statement, &job.params, now_ns, &path).await?;
+    let mut query = frontend::plan(&session, &sql_tables, &view_definitions, &statement, &job.params, now_ns, &path).await?;
     if !job.write.ordered {
         query = query.without_ordering(&path);
     }
@@ -252,7 +252,7 @@ async fn plan_once(
         return Err(JobError::at(path, "the query reads no table of the job").hint("SELECT … FROM one of `tables`").into());
     }
     let views: Vec<StoredView> =
-        sql::view_dependencies(&view_definitions, &statement).into_iter().map(StoredView::from).collect();
+        frontend::view_dependencies(&view_definitions, &statement).into_iter().map(StoredView::from).collect();
     let text = statement.encode();
     let functions = find_mentioned_functions(job, &text, &views);
     let mut sql_models = job.sql_models.clone();

@@ -1,4 +1,4 @@
-//! The integration tests of `dataflow`, linked as one binary. A new file needs a `mod` line here.
+//! The integration tests of `data-features`, linked as one binary. A new file needs a `mod` line here.
 
 mod fitting;
 mod support;

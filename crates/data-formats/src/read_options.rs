@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sheaf_sql_syntax::time_travel::is_version_of;
 use sheaf_table_spec::read_rules::ReadRules;
-use sheaf_table_spec::time_travel::is_version_of;
 use sheaf_table_spec::{CsvOptions, DateOrder, TableFormat, TableSpec};
 
 use crate::types::ColumnSpec;

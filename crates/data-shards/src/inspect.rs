@@ -20,9 +20,10 @@ use sheaf_data_formats::table::OpenTable;
 use sheaf_data_formats::types;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
-use sheaf_sql_planner::physical::substitute_operators;
+use sheaf_sql_operators::rules::substitute_operators;
+use sheaf_sql_operators::scan;
+use sheaf_sql_planner::open_table;
 use sheaf_sql_planner::session::create_session;
-use sheaf_sql_planner::{open_table, scan};
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use crate::query::{QueryRows, RowStream, to_data_error};

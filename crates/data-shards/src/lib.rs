@@ -15,5 +15,6 @@ pub mod plan;
 pub mod query;
 pub mod ranking_groups;
 pub mod sink;
+pub mod spark_units;
 
 pub use descriptor::Dataset;

@@ -27,18 +27,17 @@ use sheaf_data_storage::pin::PinnedFile;
 use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::suggest::suggest_name;
 use sheaf_numeric::hash::FileRowIds;
-use sheaf_sql_planner::row_group_pruning::RowGroupPruner;
+use sheaf_sql_operators::scan::row_group_pruning::RowGroupPruner;
+use sheaf_sql_planner::frontend::{self, SqlTable};
 use sheaf_sql_planner::rowwise::RowwiseQuery;
 use sheaf_sql_planner::session::create_session;
-use sheaf_sql_planner::spark_units;
-use sheaf_sql_planner::sql::{self, SqlTable};
-use sheaf_table_spec::SqlQuery;
+use sheaf_sql_syntax::SqlQuery;
 use tokio::sync::OnceCell;
 
-use crate::Dataset;
 use crate::file_columns::{self, TableRowGroup};
 use crate::lookup_tables::load_lookups;
 use crate::paged_file_list::StageDataset;
+use crate::{Dataset, spark_units};
 pub use decoded_batches::DecodedBatches;
 
 /// The number of batches that are buffered between the decoder and the reader.
@@ -188,8 +187,8 @@ impl CompiledPrepare {
         }
         let evaluated = self.query.evaluate(columns, rows).map_err(|e| {
             let end_row = first_row + rows as u64;
-            let message = format!("`prepare` failed in rows {first_row} to {end_row}: {}", sql::message(&e));
-            DataError::Input { subject: file.location.clone(), message, code: sql::find_error_code(&e) }
+            let message = format!("`prepare` failed in rows {first_row} to {end_row}: {}", frontend::message(&e));
+            DataError::Input { subject: file.location.clone(), message, code: frontend::find_error_code(&e) }
         })?;
         let ids = self.row_ids(&evaluated.batch, &evaluated.source_rows, file, first_row)?;
         let mut columns: Vec<ArrayRef> = self.output_indices.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
@@ -306,11 +305,11 @@ async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[Strin
         Some(text) => ("prepare".to_owned(), text.clone()),
         None => {
             let last_table = dataset.views.last().map_or(&dataset.table, |view| &view.name);
-            (format!("tables.{last_table}"), sql::select_all_sql(last_table))
+            (format!("tables.{last_table}"), frontend::select_all_sql(last_table))
         }
     };
-    let views = sql::to_sql_views(&dataset.views);
-    let query = sql::plan(&session, &sql_tables, &views, &SqlQuery::decode(&text), &dataset.params, now_ns, &path)
+    let views = frontend::to_sql_views(&dataset.views);
+    let query = frontend::plan(&session, &sql_tables, &views, &SqlQuery::decode(&text), &dataset.params, now_ns, &path)
         .await?
         .without_ordering(&path);
     if dataset.extras.lookup_tables.is_empty() {

@@ -20,8 +20,9 @@ use sheaf_data_formats::table::planning_schema;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_data_storage::stores::metadata_cache::ContentKey;
+use sheaf_sql_operators::{rules, scan};
+use sheaf_sql_planner::open_table;
 use sheaf_sql_planner::rowwise::{RowwiseQuery, cast_to_prepared};
-use sheaf_sql_planner::{open_table, physical, scan};
 
 use crate::descriptor::{Dataset, LookupTable};
 use crate::query::to_data_error;
@@ -86,7 +87,7 @@ async fn read_table(
         if !schema.fields().iter().all(|field| field.data_type().is_primitive()) {
             *state.config_mut() = session.copied_config().with_batch_size(CHECKED_ROWS);
         }
-        let scan = physical::substitute_operators(provider.scan(&state, Some(&lookup.columns), &[], None).await?)?;
+        let scan = rules::substitute_operators(provider.scan(&state, Some(&lookup.columns), &[], None).await?)?;
         let mut stream = execute_stream(scan, Arc::new(TaskContext::from(&state)))?;
 
         let mut batches = Vec::new();

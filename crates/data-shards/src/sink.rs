@@ -32,7 +32,7 @@ use sheaf_data_formats::source::{DatasetSource, LoadUnit};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
 use sheaf_data_storage::stores::StoreRegistry;
-use sheaf_sql_planner::sql::result_order::ROW_NUMBER;
+use sheaf_sql_planner::frontend::result_order::ROW_NUMBER;
 use tokio::sync::mpsc;
 
 pub use self::encoder::{BucketEncoder, BucketLayout, EncodedFile};

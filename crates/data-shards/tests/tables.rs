@@ -1,4 +1,4 @@
-//! Small Parquet tables for tests. The tests of `dataflow` include this file too.
+//! Small Parquet tables for tests. The tests of `data-features` include this file too.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use arrow::array::{

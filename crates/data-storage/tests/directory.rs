@@ -1,4 +1,4 @@
-//! A temporary directory for tests. The tests of `dataset` and `dataflow` include this file too.
+//! A temporary directory for tests. The tests of `data-shards` and `data-features` include this file too.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::PathBuf;

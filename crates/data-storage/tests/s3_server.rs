@@ -1,4 +1,4 @@
-//! An in-process S3-compatible server. The tests of `dataflow` include this file too.
+//! An in-process S3-compatible server. The tests of `data-features` include this file too.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use hyper_util::rt::{TokioExecutor, TokioIo};

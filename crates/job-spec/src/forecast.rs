@@ -1,18 +1,18 @@
 //! Forecasting jobs: the `forecast` section, and the SQL that turns the rows of many series into regression examples.
 //!
-//! The result of `prepare` holds the *series*. The job's prepared rows are the *examples*; see [`sheaf_table_spec::forecast`].
+//! The result of `prepare` holds the *series*. The job's prepared rows are the *examples*; see [`sheaf_forecast`].
 
 mod series;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sheaf_forecast::{
+    CALENDAR_NAMES, DATE_FEATURES, EXAMPLES_FUNCTION, ExampleSelection, ExampleSettings, NUMBER_NAMES, ORIGINAL_NUMBERS,
+};
 use sheaf_learn::model::Model;
 use sheaf_learn::model::forecast::ForecastModel;
 use sheaf_numeric::time_series::FEATURE_NAMES;
 use sheaf_numeric::time_series::robust::EXTRA_FEATURE_NAMES;
-use sheaf_table_spec::forecast::{
-    CALENDAR_NAMES, DATE_FEATURES, EXAMPLES_FUNCTION, ExampleSelection, ExampleSettings, NUMBER_NAMES, ORIGINAL_NUMBERS,
-};
 use sheaf_table_spec::{ColumnRoles, LabelUse, SqlDialect, TableSpec, quote_literal};
 
 use crate::{EvaluateSpec, Job};

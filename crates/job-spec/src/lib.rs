@@ -29,11 +29,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_learn::algorithms::warm_start;
+use sheaf_sql_syntax::JobSql;
+use sheaf_sql_syntax::sql_models::SqlModels;
 use sheaf_table_spec::python::PythonCall;
-use sheaf_table_spec::sql_models::SqlModels;
-use sheaf_table_spec::{
-    ColumnRoles, JobParam, JobSql, ScoringInput, TableFormat, TableSpec, TextOutput, WriteMode, WriteOptions,
-};
+use sheaf_table_spec::{ColumnRoles, JobParam, ScoringInput, TableFormat, TableSpec, TextOutput, WriteMode, WriteOptions};
 
 pub use evaluate::{
     BaselineModel, ConfidenceSpec, EvaluateSpec, ExplanationSpec, FOLDS, FairnessSpec, MetricThreshold, PromotionRule,

@@ -8,10 +8,10 @@ pub mod statements;
 use std::ops::Range;
 
 use sheaf_errors::JobError;
-use sheaf_table_spec::SqlQuery;
-use sheaf_table_spec::sql_models::STATEMENT_PATH;
-use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::table_change::{changed_table, history_request};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_models::STATEMENT_PATH;
+use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_syntax::table_change::{changed_table, history_request};
 
 use self::parser::StatementParser;
 use self::statements::CatalogStatement;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use sheaf_errors::JobError;
+use sheaf_sql_syntax::time_travel::{self, is_version_of};
 use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::table_version::TableVersion;
-use sheaf_table_spec::time_travel::{self, is_version_of};
 
 use crate::Job;
 

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::JobError;
-use sheaf_table_spec::forecast::{ExampleSettings, SeriesFrequency};
+use sheaf_forecast::{ExampleSettings, SeriesFrequency};
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// Timestamps are measured as 64-bit floats, whose resolution in this century is 256 ns.

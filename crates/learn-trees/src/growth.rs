@@ -18,7 +18,7 @@
 pub(crate) mod active_trees;
 pub mod batch;
 pub(crate) mod best_first_lookahead;
-mod compact;
+pub(crate) mod compact;
 pub mod feature_partitions;
 pub(crate) mod forest_plan;
 pub mod gini_split;

@@ -5,9 +5,9 @@ use sheaf_cluster_requests::job_request::PREPARED_VIEW;
 use sheaf_data_features::pipeline::FeaturePipeline;
 use sheaf_data_features::score::{pipeline_features, set_scoring_input};
 use sheaf_errors::JobError;
+use sheaf_forecast::ExampleSelection;
 use sheaf_job_spec::{EvaluateSpec, Job, WriteSpec};
 use sheaf_model_registry::models::{ModelId, ModelRecord};
-use sheaf_table_spec::forecast::ExampleSelection;
 use sheaf_table_spec::{ColumnRoles, LabelUse, TableSpec, quote_identifier};
 
 /// A job that uses an existing model. The model is resolved when the job is accepted, because aliases may change

@@ -23,8 +23,8 @@ use sheaf_cluster_requests::job_request::PredictRequest;
 use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_features::score::ScorerSpec;
 use sheaf_data_features::score::output_rows::OutputRows;
+use sheaf_forecast::ExampleSelection;
 use sheaf_table_spec::column_names::match_column;
-use sheaf_table_spec::forecast::ExampleSelection;
 
 /// Returns the scorer for a prediction request: the artifact's pipeline and model, with the requested output columns.
 pub fn build_scorer(artifact: ModelArtifact, request: &PredictRequest) -> ScorerSpec {

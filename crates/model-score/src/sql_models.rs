@@ -16,10 +16,10 @@ use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::{ContributionOutput, Job, MAX_CONTRIBUTIONS};
 use sheaf_model_registry::models::{ModelRegistry, RegistryError};
-use sheaf_sql_planner::model_source::{BatchScorer, ModelLoader, ModelSource};
-use sheaf_sql_planner::models::parse_columns;
+use sheaf_sql_operators::expressions::model_source::{BatchScorer, ModelLoader, ModelSource};
+use sheaf_sql_operators::expressions::models::parse_columns;
 use sheaf_sql_planner::session::create_session;
-use sheaf_table_spec::sql_models::{ModelOutput, SqlModel, SqlModels};
+use sheaf_sql_syntax::sql_models::{ModelOutput, SqlModel, SqlModels};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use sheaf_errors::UserCodeError;
 use sheaf_job_spec::Job;
 use sheaf_model_spec::user_code::UserCodeRunner;
-use sheaf_sql_planner::python::{ArrowCall, call_arrow};
+use sheaf_sql_operators::python::{ArrowCall, call_arrow};
 
 /// Loads the SQL functions whose names occur in a job's queries.
 pub(crate) fn load_functions(job: &Job, runner: &UserCodeRunner) -> Result<(), UserCodeError> {

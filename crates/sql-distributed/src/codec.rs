@@ -18,20 +18,21 @@ use datafusion_proto::physical_plan::{
 use datafusion_proto::protobuf::PhysicalPlanNode;
 use serde::{Deserialize, Serialize};
 use sheaf_model_spec::user_code::UserCodeHost;
-use sheaf_sql_planner::blocking::run_blocking;
+use sheaf_sql_core::blocking::run_blocking;
+use sheaf_sql_functions::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
+use sheaf_sql_operators::expressions::model_source::ModelLoader;
+use sheaf_sql_operators::expressions::models::ModelFunc;
+use sheaf_sql_operators::python::{GroupKeyExec, PythonFunc, PythonTableExec, PythonTableSpec};
+use sheaf_sql_operators::recursion::{RecursionExec, RecursionSpec};
+use sheaf_sql_operators::rules::SequentialUnionExec;
+use sheaf_sql_operators::scan::read_files::{ReadFilesExec, ReadFilesSpec};
+use sheaf_sql_operators::scan::row_positions::RowPositionExec;
+use sheaf_sql_operators::scan::row_source::{RowDecoder, from_serializable_scan, to_serializable_scan};
+use sheaf_sql_operators::top_rows::{TopRowsExec, TopRowsSpec};
+use sheaf_sql_operators::workarounds::require_single_partition::RequireSinglePartitionExec;
+use sheaf_sql_operators::workarounds::reset_equivalence_properties::ResetEquivalencesExec;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::model_source::ModelLoader;
-use sheaf_sql_planner::models::ModelFunc;
-use sheaf_sql_planner::physical::{
-    RequireSinglePartitionExec, ResetEquivalencesExec, SequentialUnionExec, TopRowsExec, TopRowsSpec,
-};
-use sheaf_sql_planner::python::{GroupKeyExec, PythonFunc, PythonTableExec, PythonTableSpec};
-use sheaf_sql_planner::recursion::{RecursionExec, RecursionSpec};
-use sheaf_sql_planner::scan::read_files::{ReadFilesExec, ReadFilesSpec};
-use sheaf_sql_planner::scan::row_positions::RowPositionExec;
-use sheaf_sql_planner::scan::row_source::{RowDecoder, from_serializable_scan, to_serializable_scan};
-use sheaf_sql_planner::sql::bundles::{BatchLayout, BundleExec};
-use sheaf_sql_planner::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
+use sheaf_sql_planner::frontend::bundles::{BatchLayout, BundleExec};
 
 use crate::shards::bucket::{BucketExec, BucketSpec};
 use crate::shards::shard_writer::{ShardWriterOptions, ShardsExec};

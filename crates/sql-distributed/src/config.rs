@@ -9,9 +9,9 @@ use ballista_core::extension::{SessionConfigExt, SessionConfigHelperExt};
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
 use sheaf_data_formats::types;
+use sheaf_sql_core::settings::QuerySettings;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::optimizer;
-use sheaf_sql_planner::physical::QuerySettings;
 use sheaf_sql_planner::session::{PUSH_DOWN_FIELD_ACCESSES, SKIP_AGGREGATE_SCHEMA_CHECK};
 
 use super::QueryWorker;

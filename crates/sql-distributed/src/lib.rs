@@ -64,9 +64,9 @@ use sheaf_data_shards::query::{INPUT_CHANGED_PREFIX, JOB_PATH};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::scratch::ScratchDir;
 use sheaf_errors::{ErrorCode, JobError};
+use sheaf_sql_operators::python::PythonQueryError;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::python::PythonQueryError;
-use sheaf_sql_planner::sql;
+use sheaf_sql_planner::frontend;
 use tokio::runtime::Handle;
 use tonic::service::Routes;
 
@@ -189,7 +189,7 @@ fn parse_task_error(text: &str) -> DataError {
     }
     let text = strip_error_prefixes(strip_serialized_plan(text));
     if let Some(feature) = text.strip_prefix("This feature is not implemented: ") {
-        return JobError::at(JOB_PATH, sql::normalize_error_message(feature)).into();
+        return JobError::at(JOB_PATH, frontend::normalize_error_message(feature)).into();
     }
     match EXHAUSTED.iter().any(|exhausted| text.contains(exhausted)) {
         true => DataError::Memory { subject: "query".to_owned(), message: extract_debug_message(&text) },

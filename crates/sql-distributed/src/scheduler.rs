@@ -34,9 +34,9 @@ use sheaf_cluster_scheduler::WorkerCapabilities;
 use sheaf_data_shards::query::QueryProgress;
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::DiagnosticCode;
-use sheaf_sql_planner::blocking::run_blocking;
+use sheaf_sql_core::blocking::run_blocking;
+use sheaf_sql_core::settings::QuerySettings;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::physical::QuerySettings;
 use tokio::sync::{RwLock, broadcast, mpsc, watch};
 use tonic::service::Routes;
 

@@ -17,8 +17,8 @@ use datafusion::execution::memory_pool::{
 };
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::ExecutionPlan;
-use sheaf_sql_planner::physical::QuerySettings;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::settings::QuerySettings;
+use sheaf_sql_core::traversal::TreeTraversal;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::QueryWorker;

@@ -8,9 +8,9 @@ use sheaf_data_formats::inference::schema_workers::{InferenceContext, SchemaWork
 use sheaf_data_formats::table::OpenTable;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_model_spec::user_code::UserCodeRunner;
+use sheaf_sql_operators::expressions::model_source::ModelSource;
 use sheaf_table_spec::TableSpec;
 
-use crate::model_source::ModelSource;
 use crate::session::create_session;
 
 /// Open tables, by their definitions without the names.

@@ -1,61 +1,19 @@
-//! SQL on DataFusion: sessions, planning, functions, optimizer rules, physical operators and table scans.
+//! SQL planning on DataFusion: sessions, name resolution, and the rewrites and optimizer rules of logical plans.
 //!
 //! Queries are rewritten so that their results depend only on their inputs. `sheaf-sql-distributed` distributes the plans.
 
-mod asof_value;
-pub mod blocking;
-pub mod bundle_schema;
-mod byte_views;
-mod column_references;
-mod column_words;
-pub mod conditional_calls;
-pub mod deadline;
 pub mod execution_context;
-mod forecast;
-mod forecast_survey;
-mod forward_scan;
-pub mod functions;
-mod global_distinct;
-mod global_windows;
-mod group_log;
-pub mod inlining_barrier;
-mod json_fields;
-mod lambda_syntax;
+pub mod frontend;
 pub mod local;
-mod logical_rule;
-pub mod model_source;
-pub mod models;
-pub mod nesting_limit;
-pub mod number_literals;
 pub mod open_table;
 pub mod optimizer;
-pub mod partition_filter;
-pub mod physical;
-mod plan_rewriting;
+pub mod parser;
 pub mod predicate;
-pub mod python;
-mod record_sort;
-pub mod recursion;
-mod rejection;
 mod relations;
-mod restore_schema;
-pub mod result_types;
-pub mod row_group_pruning;
 mod row_numbers;
 pub mod rowwise;
-pub mod scan;
 pub mod session;
-mod settings;
-mod short_circuit;
-mod size_estimate;
-pub mod spark_units;
-pub mod spill_file;
-mod spill_space;
-pub mod sql;
 pub mod store_assignment;
-mod syntax_nodes;
-pub mod traversal;
-pub mod unary;
-pub mod value_size;
-mod walk;
+#[cfg(test)]
+mod tests;
 pub mod workarounds;

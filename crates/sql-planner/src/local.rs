@@ -18,10 +18,11 @@ use datafusion::prelude::SessionContext;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::JobError;
-use sheaf_table_spec::{JobParam, SqlQuery};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_table_spec::JobParam;
 
+use crate::frontend::{SqlTable, SqlView, message, plan_without_bundles};
 use crate::session::create_session;
-use crate::sql::{SqlTable, SqlView, message, plan_without_bundles};
 
 /// A single-process SQL session with its tables, views and parameters.
 pub struct LocalSqlSession {

@@ -2,6 +2,7 @@
 //!
 //! Pinning records the current version of a file, so that a later read fails if the file has changed.
 
+pub mod partition_filter;
 mod pruning;
 mod spark;
 

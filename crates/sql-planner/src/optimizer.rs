@@ -5,6 +5,12 @@
 //! * Predicates are rewritten where DataFusion would infer wrong column bounds from them.
 //! * Casts and functional dependencies are handled by wrappers from `crate::workarounds`.
 
+pub mod conditional_calls;
+pub(crate) mod global_distinct;
+pub(crate) mod global_windows;
+pub mod inlining_barrier;
+mod json_fields;
+
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
@@ -13,11 +19,10 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, Operator, try_cast};
 use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
-
-use crate::deadline::DeadlineRule;
-use crate::logical_rule::Rule;
-use crate::restore_schema;
-use crate::traversal::{PlanTraversal, TreeTraversal};
+use sheaf_sql_core::deadline::DeadlineRule;
+use sheaf_sql_core::logical_rule::Rule;
+use sheaf_sql_core::restore_schema;
+use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
 
 /// The name of DataFusion's filter pushdown rule.
 const FILTER_PUSHDOWN_RULE: &str = "push_down_filter";
@@ -33,7 +38,7 @@ pub fn guard_rules(rules: Rules) -> Rules {
             crate::workarounds::cast_unwrapping::SIMPLIFIER => {
                 Arc::new(crate::workarounds::cast_unwrapping::ExactCastUnwrapping(rule))
             }
-            crate::json_fields::SUBEXPRESSION_RULE => Arc::new(crate::json_fields::MergeJsonFields(rule)),
+            crate::optimizer::json_fields::SUBEXPRESSION_RULE => Arc::new(crate::optimizer::json_fields::MergeJsonFields(rule)),
             FILTER_PUSHDOWN_RULE => Arc::new(GuardedFilterPushdown(rule)),
             name if crate::workarounds::functional_dependencies::CONSUMERS.contains(&name) => {
                 Arc::new(crate::workarounds::functional_dependencies::WithTrueDependencies(rule))
@@ -92,7 +97,8 @@ impl OptimizerRule for GuardedFilterPushdown {
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let pushed = match &plan {
             LogicalPlan::Filter(filter) if is_global_aggregate(&filter.input) => Transformed::no(plan),
-            _ => crate::short_circuit::keep_conjunct_order(plan)?.transform_data(|plan| self.0.rewrite(plan, config))?,
+            _ => sheaf_sql_operators::expressions::short_circuit::keep_conjunct_order(plan)?
+                .transform_data(|plan| self.0.rewrite(plan, config))?,
         };
         pushed.transform_data(|plan| {
             let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };

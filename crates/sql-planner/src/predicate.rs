@@ -5,10 +5,10 @@
 
 use sheaf_errors::JobError;
 use sheaf_sql_spark::syntax::check_expression;
-use sheaf_table_spec::SqlQuery;
+use sheaf_sql_syntax::SqlQuery;
 
-use crate::nesting_limit::{self, MAX_SQL_BYTES};
-use crate::sql::{message, spark};
+use crate::frontend::{message, spark};
+use crate::parser::nesting_limit::{self, MAX_SQL_BYTES};
 use crate::workarounds::distinct_from_precedence;
 
 /// Checks that `sql` is a single SQL expression. `path` is the job file key that errors point to. Column and function

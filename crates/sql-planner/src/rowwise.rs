@@ -25,11 +25,11 @@ use sheaf_data_formats::columns::batches::{cast_strict, new_batch, prepared_sche
 use sheaf_data_formats::types;
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::expressions::short_circuit::{guard_predicate, guard_value};
+use sheaf_sql_operators::scan::row_group_pruning::RowGroupPruner;
 
-use crate::row_group_pruning::RowGroupPruner;
-use crate::short_circuit::{guard_predicate, guard_value};
-use crate::sql;
-use crate::traversal::TreeTraversal;
+use crate::frontend;
 pub use lookup::{LookupJoin, has_only_joins};
 
 /// A compiled row-wise query.
@@ -104,7 +104,7 @@ impl RowwiseQuery {
         columns: Option<&[String]>,
         path: &str,
     ) -> Result<Self, DataError> {
-        let to_data_error = |e: DataFusionError| DataError::Job(JobError::at(path, sql::message(&e)));
+        let to_data_error = |e: DataFusionError| DataError::Job(JobError::at(path, frontend::message(&e)));
         if let Some(selection) = Self::select_from_scan(plan, columns, path)? {
             return Ok(selection);
         }
@@ -112,7 +112,7 @@ impl RowwiseQuery {
             None => plan.clone(),
             Some(names) => project_columns(plan, names).map_err(to_data_error)?,
         };
-        let plan = crate::deadline::optimize(session, &plan).map_err(to_data_error)?;
+        let plan = sheaf_sql_core::deadline::optimize(session, &plan).map_err(to_data_error)?;
         let mut compiled = Self::identity(Vec::new(), prepared_schema(plan.schema().as_arrow(), path)?);
         compiled.add_steps(&plan, probe_table, path).map_err(|e| match e {
             CompileError::Query(e) => to_data_error(e),
@@ -257,7 +257,7 @@ impl RowwiseQuery {
     fn add_steps(&mut self, plan: &LogicalPlan, probe_table: Option<&str>, path: &str) -> Result<(), CompileError> {
         match plan {
             LogicalPlan::SubqueryAlias(alias) => self.add_steps(&alias.input, probe_table, path),
-            _ if crate::inlining_barrier::is_barrier(plan) => self.add_steps(plan.inputs()[0], probe_table, path),
+            _ if crate::optimizer::inlining_barrier::is_barrier(plan) => self.add_steps(plan.inputs()[0], probe_table, path),
             LogicalPlan::Filter(node) => {
                 self.add_steps(&node.input, probe_table, path)?;
                 let scan_filter = match (&self.steps[..], node.input.as_ref()) {

@@ -15,12 +15,15 @@ use datafusion::prelude::{SessionConfig, SessionContext};
 use object_store::ObjectStore;
 use sheaf_data_formats::{pinned, types};
 use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_sql_functions::aggregates::{exact, hypothesis_tests, min_max_total_order, sorted_distinct_agg};
+use sheaf_sql_functions::default_dialect;
+use sheaf_sql_functions::default_dialect::catalog::{SqlFunctionInfo, describe_functions};
+use sheaf_sql_functions::default_dialect::unsigned_arguments::UnsignedPositionPlanner;
+pub use sheaf_sql_operators::python::find_user_code;
+use sheaf_sql_operators::rules;
 
-use crate::functions::catalog::{SqlFunctionInfo, describe_functions};
-use crate::functions::unsigned_arguments::UnsignedPositionPlanner;
-pub use crate::python::find_user_code;
-use crate::sql::bundles::{BundlePlanner, normalize_bundle, sort_key};
-use crate::{functions, optimizer, physical};
+use crate::frontend::bundles::{BundlePlanner, normalize_bundle, sort_key};
+use crate::optimizer;
 
 /// Disables DataFusion's check that an aggregate's physical input schema matches the logical one. Expressions such as
 /// `x IS NOT FALSE` are never null, but physical plans report them as nullable.
@@ -43,37 +46,36 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
         .with_table_factories(HashMap::new())
         .with_file_formats(Vec::new())
         .with_table_functions(HashMap::new())
-        .with_analyzer_rule(Arc::new(crate::sql::limits::InliningLimitRule))
+        .with_analyzer_rule(Arc::new(crate::frontend::limits::InliningLimitRule))
         .with_analyzer_rule(Arc::new(crate::relations::lowering::LowerToWindowsRule))
         .with_optimizer_rules(optimizer::guard_rules(Optimizer::default().rules))
-        .with_physical_optimizer_rules(physical::rules())
+        .with_physical_optimizer_rules(rules::rules())
         .with_query_planner(Arc::new(BundlePlanner));
-    builder.expr_planners().get_or_insert_default().push(Arc::new(functions::interval_product::IntervalProduct));
+    builder.expr_planners().get_or_insert_default().push(Arc::new(default_dialect::interval_product::IntervalProduct));
     builder.expr_planners().get_or_insert_default().insert(0, Arc::new(UnsignedPositionPlanner));
     let state = builder.build();
     let context = SessionContext::new_with_state(state);
-    for function in functions::scalar_functions(now_ns) {
+    for function in default_dialect::scalar_functions(now_ns) {
         context.register_udf(function);
     }
-    for function in sheaf_sql_spark::operators::operator_functions() {
+    for function in sheaf_sql_functions::operators::operator_functions() {
         context.register_udf(function);
     }
-    context.register_udwf(sheaf_sql_spark::operators::range_value());
-    context.register_udwf(crate::forecast::forecast_examples());
-    context.register_udwf(crate::forecast_survey::forecast_survey());
+    context.register_udwf(sheaf_sql_functions::operators::range_value());
+    context.register_udwf(sheaf_sql_functions::windows::forecast::forecast_examples());
+    context.register_udwf(sheaf_sql_functions::windows::forecast_survey::forecast_survey());
     context.register_udf(sort_key::tie_breaker());
     context.register_udf(normalize_bundle());
     let custom_aggregates =
-        [functions::min_max_total_order::min(), functions::min_max_total_order::max(), functions::scalar_subquery::only_row()];
+        [min_max_total_order::min(), min_max_total_order::max(), default_dialect::scalar_subquery::only_row()];
+    let custom_aggregates =
+        custom_aggregates.into_iter().chain([sorted_distinct_agg::sorted_array_agg(), sorted_distinct_agg::sorted_string_agg()]);
     let custom_aggregates = custom_aggregates
-        .into_iter()
-        .chain([functions::sorted_distinct_agg::sorted_array_agg(), functions::sorted_distinct_agg::sorted_string_agg()]);
-    let custom_aggregates = custom_aggregates
-        .chain([crate::workarounds::percentile_cont::percentile_cont(), functions::aggregates::fused::fused_sums()]);
-    for function in functions::aggregates().into_iter().chain(custom_aggregates).chain(functions::hypothesis_tests::all()) {
+        .chain([sheaf_sql_functions::aggregates::percentile_cont::percentile_cont(), exact::fused::fused_sums()]);
+    for function in exact::aggregates().into_iter().chain(custom_aggregates).chain(hypothesis_tests::all()) {
         context.register_udaf(Arc::unwrap_or_clone(function));
     }
-    sheaf_sql_spark::registry::register_functions(&context, crate::sql::dialect_aliases::is_alias);
+    sheaf_sql_functions::registry::register_functions(&context, crate::frontend::dialect_aliases::is_alias);
     context
 }
 

@@ -5,7 +5,7 @@ pub const SESSION_HINT: &str = "/*+ SESSION(";
 
 /// The end of the marker of a query that has a `SESSION` hint. A release that would take the hint for a comment rejects this
 /// word, and shows it in its error.
-pub(crate) const SESSION_GUARD: &str = "SESSION_HINT_NEEDS_A_NEWER_RELEASE ";
+pub const SESSION_GUARD: &str = "SESSION_HINT_NEEDS_A_NEWER_RELEASE ";
 
 /// The dialect of a query.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl SqlDialect {
     }
 
     /// Returns the marker with which a stored query in this dialect starts.
-    pub(crate) fn marker(self) -> &'static str {
+    pub fn marker(self) -> &'static str {
         match self {
             Self::Sheaf => "",
             Self::Spark => "SET dialect = spark; ",
@@ -37,7 +37,7 @@ impl SqlDialect {
     /// Returns the dialect of a stored query, and its text without the marker.
     ///
     /// One space after the semicolon belongs to the marker, so that positions in the query are those that the user wrote.
-    pub(crate) fn split_marker(sql: &str) -> (Self, &str) {
+    pub fn split_marker(sql: &str) -> (Self, &str) {
         let mut rest = sql;
         for word in ["set", "dialect", "=", "spark", ";"] {
             match rest.trim_start().split_at_checked(word.len()) {

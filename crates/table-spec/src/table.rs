@@ -78,7 +78,7 @@ pub struct TableSpec {
     /// The version that was resolved when the job was accepted. It overrides `version` and `as_of`. A job file cannot set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<TableVersion>,
-    /// The same for each copy of the table that [time travel](crate::time_travel) reads, by the name of the copy.
+    /// The same for each copy of the table that time travel reads, by the name of the copy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pinned_copies: BTreeMap<String, TableVersion>,
     /// Declared column types (Arrow-like lower-case names: int64, float64, utf8, bool, date, timestamp) by column.
@@ -172,7 +172,7 @@ impl TableSpec {
     }
 
     /// Returns this table with the catalog name, and the selected and the pinned versions of `other`.
-    pub(crate) fn with_version_of(self, other: &TableSpec) -> Self {
+    pub fn with_version_of(self, other: &TableSpec) -> Self {
         let TableSpec { catalog_name, version, as_of, pinned, pinned_copies, .. } = other.clone();
         Self { catalog_name, version, as_of, pinned, pinned_copies, ..self }
     }

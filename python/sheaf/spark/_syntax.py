@@ -1,4 +1,4 @@
-"""Syntax trees from the engine's parser. `crates/table-spec/src/syntax_tree.rs` describes the kinds of nodes."""
+"""Syntax trees from the engine's parser. `crates/sql-syntax/src/syntax_tree.rs` describes the kinds of nodes."""
 
 from __future__ import annotations
 

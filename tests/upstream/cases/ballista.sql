@@ -4,7 +4,7 @@
 -- case: nested_loop_outer_join
 -- Each task of a nested-loop outer join sees only its own matches.
 -- Upstream: no report found; related: apache/datafusion-ballista#1055
--- workaround: crates/sql-planner/src/workarounds/distribution_requirements.rs
+-- workaround: crates/sql-operators/src/workarounds/distribution_requirements.rs
 -- engine: ballista
 -- actual: 18, 15
 -- correct: 16, 15

@@ -44,7 +44,7 @@ SELECT n IN (1, 2, 3, 4) AND n IN (5, 6, 7, 8) FROM (VALUES (CAST(NULL AS BIGINT
 -- case: array_has_as_in_list
 -- `array_has` of a written-out list is null instead of false if an element is null.
 -- Upstream: apache/datafusion#24246
--- workaround: crates/sql-planner/src/workarounds/array_has.rs
+-- workaround: crates/sql-functions/src/workarounds/array_has.rs
 -- actual: NULL
 -- correct: false
 SELECT array_has([n, 1], 2) FROM (VALUES (CAST(NULL AS BIGINT))) AS t (n);

@@ -31,7 +31,7 @@ SELECT count(*) FROM fir WHERE d_fir > CAST(t_fir AS DATE);
 -- case: constant_after_outer_join
 -- A constant of the null-padded side of an outer join is still taken to be constant.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/workarounds/reset_equivalence_properties.rs
+-- workaround: crates/sql-operators/src/workarounds/reset_equivalence_properties.rs
 -- ordered
 -- actual: 9; 9; NULL
 -- correct: NULL; 9; 9
@@ -40,7 +40,7 @@ SELECT c FROM (SELECT 9 AS c, 1 AS j) RIGHT JOIN items ON j < k ORDER BY c NULLS
 -- case: constant_after_grouping_sets
 -- A constant group key is still taken to be constant in grouping sets that omit it.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/workarounds/reset_equivalence_properties.rs
+-- workaround: crates/sql-operators/src/workarounds/reset_equivalence_properties.rs
 -- ordered
 -- actual: NULL; 1
 -- correct: 1; NULL
@@ -51,7 +51,7 @@ SELECT c FROM (SELECT 1 AS c FROM items) GROUP BY ROLLUP (c) ORDER BY c NULLS LA
 -- The partitions share a threshold on `b` alone, so the branch that runs first removes the other's rows. Both branches
 -- are in memory, so that they always run in the same order.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/workarounds/reset_equivalence_properties.rs
+-- workaround: crates/sql-operators/src/workarounds/reset_equivalence_properties.rs
 -- ordered
 -- actual: 9, 1
 -- correct: 4, 3
@@ -61,7 +61,7 @@ ORDER BY a, b LIMIT 1;
 -- case: order_after_union
 -- The order of sorted UNION ALL branches with equal columns is not recognized, and planning fails.
 -- Upstream: no report found; related: apache/datafusion#16171
--- workaround: crates/sql-planner/src/workarounds/reset_equivalence_properties.rs
+-- workaround: crates/sql-operators/src/workarounds/reset_equivalence_properties.rs
 -- ordered
 -- actual: error: SanityCheckPlan
 -- correct: 1, 1, 10; 2, 2, 20; 2, 2, 6; 2, 2, 5; 3, 3, 30; 3, 3, 7
@@ -71,7 +71,7 @@ ORDER BY a, b NULLS FIRST, c DESC;
 -- case: order_of_window_aggregate
 -- A running aggregate is taken to be sorted whatever its nulls, frame and partitions.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/workarounds/reset_equivalence_properties.rs
+-- workaround: crates/sql-operators/src/workarounds/reset_equivalence_properties.rs
 -- ordered
 -- actual: NULL; 2; 3
 -- correct: 2; 3; NULL
@@ -80,7 +80,7 @@ SELECT max(nullif(k, 1)) OVER (ORDER BY k) AS m FROM items ORDER BY m NULLS LAST
 -- case: sort_below_offset
 -- A sort is pushed below an OFFSET without LIMIT, which then skips other rows.
 -- Upstream: no report found; related: apache/datafusion#25408
--- workaround: crates/sql-planner/src/workarounds/distribution_requirements.rs
+-- workaround: crates/sql-operators/src/workarounds/distribution_requirements.rs
 -- ordered
 -- actual: 2; 3
 -- correct: 1; 2
@@ -90,7 +90,7 @@ SELECT k FROM (SELECT k FROM items ORDER BY k DESC OFFSET 1) ORDER BY k;
 -- The sort below an OFFSET is removed if no operator above it requires the order.
 -- Ballista runs the same rule again when it replans a stage.
 -- Upstream: no report found; related: apache/datafusion#23744
--- workaround: crates/sql-planner/src/workarounds/distribution_requirements.rs and require_single_partition.rs
+-- workaround: crates/sql-operators/src/workarounds/distribution_requirements.rs and require_single_partition.rs
 -- actual: 3
 -- correct: 1
 SELECT sum(k) FROM (SELECT k FROM items ORDER BY x DESC OFFSET 2);
@@ -98,7 +98,7 @@ SELECT sum(k) FROM (SELECT k FROM items ORDER BY x DESC OFFSET 2);
 -- case: projection_through_sort_merge_join
 -- Projection pushdown leaves a sort-merge join's filter with stale column indices.
 -- Upstream: apache/datafusion#24414; fixed by apache/datafusion#24415
--- workaround: crates/sql-planner/src/workarounds/pushdown_guards.rs
+-- workaround: crates/sql-operators/src/workarounds/pushdown_guards.rs
 -- set: datafusion.optimizer.prefer_hash_join = false
 -- set: datafusion.execution.target_partitions = 2
 -- actual: no rows
@@ -108,7 +108,7 @@ SELECT l.j, r.k FROM (VALUES (9, 1, 0)) AS l (a, j, c) JOIN (VALUES (5, 1)) AS r
 -- case: filter_on_duplicate_column_names
 -- Filter pushdown resolves columns by name, and confuses two columns of the same name.
 -- Upstream: apache/datafusion#25296; fixed by apache/datafusion#25259
--- workaround: crates/sql-planner/src/workarounds/pushdown_guards.rs
+-- workaround: crates/sql-operators/src/workarounds/pushdown_guards.rs
 -- set: datafusion.execution.target_partitions = 2
 -- actual: no rows
 -- correct: 5, 6
@@ -138,7 +138,7 @@ SELECT k FROM (SELECT 2 AS c) RIGHT JOIN items ON c = k AND c IS DISTINCT FROM x
 -- case: nan_pruned_by_statistics
 -- Parquet statistics omit NaN, so pruning drops rows that match.
 -- Upstream: apache/datafusion#15812
--- workaround: crates/sql-planner/src/scan.rs
+-- workaround: crates/sql-operators/src/scan.rs
 -- actual: no rows
 -- correct: NaN
 SELECT x FROM floats WHERE x > 5;

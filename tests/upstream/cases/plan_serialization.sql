@@ -4,7 +4,7 @@
 -- case: serialized_ignore_nulls
 -- A window function loses IGNORE NULLS.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/workarounds/window_ignore_nulls.rs
+-- workaround: crates/sql-functions/src/workarounds/window_ignore_nulls.rs
 -- engine: proto
 -- actual: 1; 3; NULL
 -- correct: 1; 1; 3
@@ -13,7 +13,7 @@ SELECT last_value(nullif(k, 2)) IGNORE NULLS OVER (ORDER BY k) FROM items;
 -- case: serialized_reversed_window
 -- A window function that the optimizer reversed loses its direction.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/workarounds/window_ignore_nulls.rs
+-- workaround: crates/sql-functions/src/workarounds/window_ignore_nulls.rs
 -- engine: proto
 -- actual: 1, 2, 2; 2, 3, 3; 3, NULL, NULL
 -- correct: 1, NULL, 2; 2, 1, 3; 3, 2, NULL
@@ -22,7 +22,7 @@ SELECT k, lag(k) OVER (ORDER BY k) AS a, lag(k) OVER (ORDER BY k DESC) AS b FROM
 -- case: serialized_window_filter
 -- A window aggregate loses its FILTER.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/sql/rules/windows.rs
+-- workaround: crates/sql-planner/src/frontend/rules/windows.rs
 -- engine: proto
 -- actual: 3; 3; 3
 -- correct: 1; 1; 1
@@ -32,7 +32,7 @@ SELECT count(*) FILTER (WHERE k > 2) OVER () FROM items;
 -- A RANGE frame whose offset was still a string is planned differently after serialization.
 -- Only the decoded frame is known not to look ahead. Its maximum is then taken to be sorted, and the sort does nothing.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/sql/rules/windows.rs
+-- workaround: crates/sql-planner/src/frontend/rules/windows.rs
 -- engine: proto
 -- ordered
 -- actual: NULL; 1; 2

@@ -28,7 +28,7 @@ SELECT sum((k + 1) * x) AS a, sum(k + 1 * x) AS b FROM items;
 -- case: using_in_outer_join
 -- The common column of USING is null for unmatched rows of an outer join.
 -- Upstream: apache/datafusion#22881
--- workaround: crates/sql-planner/src/sql/syntax/using.rs
+-- workaround: crates/sql-planner/src/frontend/syntax/using.rs
 -- actual: 2; 2; 3; NULL
 -- correct: 1; 2; 2; 3
 SELECT k FROM events FULL JOIN items USING (k);
@@ -36,7 +36,7 @@ SELECT k FROM events FULL JOIN items USING (k);
 -- case: named_window_inheritance
 -- A window that extends a named window loses its PARTITION BY.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/sql/syntax/named_windows.rs
+-- workaround: crates/sql-planner/src/frontend/syntax/named_windows.rs
 -- actual: 11; 18; 5
 -- correct: 11; 5; 7
 SELECT sum(y) OVER (w ORDER BY y) FROM events WINDOW w AS (PARTITION BY k);
@@ -44,7 +44,7 @@ SELECT sum(y) OVER (w ORDER BY y) FROM events WINDOW w AS (PARTITION BY k);
 -- case: wildcard_ilike
 -- `* ILIKE` is ignored.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/sql/syntax/wildcard.rs
+-- workaround: crates/sql-planner/src/frontend/syntax/wildcard.rs
 -- actual: 1, 10
 -- correct: 10
 SELECT * ILIKE 'x' FROM items WHERE k = 1;
@@ -52,7 +52,7 @@ SELECT * ILIKE 'x' FROM items WHERE k = 1;
 -- case: wildcard_replace_unknown
 -- `* REPLACE` of a column that does not exist is ignored.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/sql/syntax/wildcard.rs
+-- workaround: crates/sql-planner/src/frontend/syntax/wildcard.rs
 -- actual: 1, 10
 -- correct: error:
 SELECT * REPLACE (0 AS missing) FROM items WHERE k = 1;
@@ -68,7 +68,7 @@ SELECT k FROM events EXCEPT ALL SELECT k FROM items;
 -- case: ignored_clause
 -- Clauses such as PREWHERE are parsed and then ignored. Sheaf rejects them.
 -- Upstream: no report found
--- workaround: crates/sql-planner/src/sql/validation.rs
+-- workaround: crates/sql-planner/src/frontend/validation.rs
 -- actual: 1; 2; 3
 -- correct: 1
 SELECT k FROM items PREWHERE k = 1;

@@ -4,7 +4,7 @@
 -- case: scalar_subquery_with_several_rows
 -- A scalar subquery with several rows multiplies the outer rows when it becomes a join, as it does on Ballista.
 -- Upstream: apache/datafusion#16134
--- workaround: crates/sql-planner/src/sql/rules/subqueries.rs
+-- workaround: crates/sql-planner/src/frontend/rules/subqueries.rs
 -- set: datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery = false
 -- actual: 5; 6; 7
 -- correct: error:
@@ -13,7 +13,7 @@ SELECT (SELECT y FROM events) FROM items WHERE k = 1;
 -- case: empty_scalar_subquery
 -- An empty scalar subquery is taken to be non-null.
 -- Upstream: apache/datafusion#24513; fixed by apache/datafusion#24516
--- workaround: crates/sql-planner/src/sql/rules/subqueries.rs
+-- workaround: crates/sql-planner/src/frontend/rules/subqueries.rs
 -- set: datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery = false
 -- actual: NULL
 -- correct: 2
@@ -22,7 +22,7 @@ SELECT coalesce((SELECT 1 FROM events WHERE y > 9), 2);
 -- case: in_subquery_with_null
 -- IN gives false instead of null below OR, NOT or IS NULL.
 -- Upstream: apache/datafusion#21309; fixed by apache/datafusion#21585
--- workaround: crates/sql-planner/src/sql/rules/subqueries.rs
+-- workaround: crates/sql-planner/src/frontend/rules/subqueries.rs
 -- actual: no rows
 -- correct: 1; 3
 SELECT k FROM items WHERE (k IN (SELECT nullif(k, 3) FROM events)) IS NULL;
@@ -30,7 +30,7 @@ SELECT k FROM items WHERE (k IN (SELECT nullif(k, 3) FROM events)) IS NULL;
 -- case: in_subquery_in_select_list
 -- IN and EXISTS are not supported in a SELECT list.
 -- Upstream: apache/datafusion#23022; fixed by apache/datafusion#24972
--- workaround: crates/sql-planner/src/sql/rules/subqueries.rs
+-- workaround: crates/sql-planner/src/frontend/rules/subqueries.rs
 -- actual: error: Physical plan does not support logical expression InSubquery
 -- correct: false; true; true
 SELECT k IN (SELECT k FROM events) FROM items;

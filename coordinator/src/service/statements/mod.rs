@@ -14,8 +14,8 @@ use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::Job;
 use sheaf_job_spec::sql_script::statements::{CatalogStatement, ObjectKind};
 use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
-use sheaf_table_spec::SqlQuery;
-use sheaf_table_spec::table_change::changed_table;
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::table_change::changed_table;
 
 use self::runner::StatementRunner;
 pub use self::runner::{StatementOutcome, StatementRequest};

@@ -9,7 +9,8 @@ use arrow::datatypes::{Field, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_table_spec::{JobParam, SqlQuery};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_table_spec::JobParam;
 
 use crate::encoding::{EncodingSpec, ModelPredictor, column_reader};
 use crate::features::column_types::{cast_to, to_f64};

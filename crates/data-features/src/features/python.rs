@@ -14,7 +14,7 @@ use sheaf_data_formats::columns::batches::BATCH_ROWS;
 use sheaf_errors::UserCodeError;
 use sheaf_job_spec::features::python::{PythonFunction, PythonOp};
 use sheaf_model_spec::user_code::UserCodeRunner;
-use sheaf_sql_planner::python::{ArrowCall, call_arrow};
+use sheaf_sql_operators::python::{ArrowCall, call_arrow};
 
 use crate::features::batch::{BatchRows, ColumnValues, ColumnsByName, plain_column};
 use crate::features::{FeatureType, FitError};

@@ -13,9 +13,9 @@ use sheaf_data_shards::plan::{DatasetPlan, DistributedQuery, RequiredPass, Singl
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;
 use sheaf_job_spec::Job;
-use sheaf_sql_planner::deadline;
+use sheaf_sql_core::deadline;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::sql::{self, PlannedQuery, QueryShape};
+use sheaf_sql_planner::frontend::{self, PlannedQuery, QueryShape};
 
 use super::shard_size::{InputSize, shard_rows};
 use super::{check_key, column_specs, warnings};
@@ -37,12 +37,12 @@ pub(super) async fn plan(
     let (logical, schema) = distributed.plan_over_tables(&session, execution, &open_tables, &views).await?;
     check_key(job, &schema)?;
     check_column(job, &schema)?;
-    let to_job_error = |e| DataError::Job(JobError::at(&distributed.path, sql::message(&e)));
+    let to_job_error = |e| DataError::Job(JobError::at(&distributed.path, frontend::message(&e)));
     let state = session.state();
     let optimized = deadline::optimize(&session, &logical).map_err(to_job_error)?;
     let physical_plan = state.query_planner().create_physical_plan(&optimized, &state).await.map_err(to_job_error)?;
     let table_warnings =
-        [warnings_of_tables(&open_tables, query), sql::history::zone_warnings(&job.tables, &open_tables)?].concat();
+        [warnings_of_tables(&open_tables, query), frontend::history::zone_warnings(&job.tables, &open_tables)?].concat();
     let rows = match &query.shape {
         QueryShape::RowWise { table, .. } => open_tables
             .iter()

@@ -11,7 +11,7 @@ use sheaf_data_formats::table::{OpenTable, TableFileStats};
 use sheaf_data_shards::Dataset;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_table_spec::forecast::{ExampleSettings, FactTotal, SeriesSurvey};
+use sheaf_forecast::{ExampleSettings, FactTotal, SeriesSurvey};
 use sheaf_table_spec::time_zone::TimeZoneSpec;
 
 use crate::reader::ShardReader;

@@ -16,9 +16,9 @@ use sheaf_errors::JobError;
 use sheaf_job_spec::Job;
 use sheaf_job_spec::features::StepAction;
 use sheaf_job_spec::features::statistics::FeatureStatistic;
+use sheaf_sql_planner::frontend::PlannedQuery;
+use sheaf_sql_planner::frontend::scoring::JobQuery;
 use sheaf_sql_planner::rowwise::RowwiseQuery;
-use sheaf_sql_planner::sql::PlannedQuery;
-use sheaf_sql_planner::sql::scoring::JobQuery;
 use sheaf_table_spec::LabelUse;
 
 use super::shard_size::{InputSize, shard_rows};

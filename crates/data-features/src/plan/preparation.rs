@@ -38,17 +38,16 @@ use sheaf_data_formats::source::{DatasetSource, LoadUnit, StoredView};
 use sheaf_data_formats::table::{OpenTable, planning_schema, row_position, snapshot_table};
 use sheaf_data_formats::text::estimate_parsed_bytes;
 use sheaf_data_formats::types::WIDE_COLUMNS;
-use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::{
     CheckedLimit, DatasetPlan, DistributedQuery, LimitBound, LocalTimeColumns, PreparationRationale, RequiredPass,
 };
+use sheaf_data_shards::{Dataset, spark_units};
 use sheaf_data_storage::error::DataError;
 use sheaf_job_spec::Job;
+use sheaf_sql_core::size_estimate::estimate_row_width;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::physical::estimate_row_width;
+use sheaf_sql_planner::frontend::{PlannedQuery, QueryShape, bundles, result_order};
 use sheaf_sql_planner::rowwise::{RowwiseQuery, has_only_joins};
-use sheaf_sql_planner::spark_units;
-use sheaf_sql_planner::sql::{PlannedQuery, QueryShape, bundles, result_order};
 use sheaf_table_spec::TableFormat;
 
 use super::{distributed_query, in_place, plan_rows, removed_columns};

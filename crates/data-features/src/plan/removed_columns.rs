@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use sheaf_data_formats::table::OpenTable;
 use sheaf_data_formats::types;
 use sheaf_job_spec::Job;
-use sheaf_sql_planner::sql::{PlannedQuery, bundles, select_all_sql};
+use sheaf_sql_planner::frontend::{PlannedQuery, bundles, select_all_sql};
 use sheaf_table_spec::{TableSpec, quote_identifier};
 
 /// The view that has the job's own query, if its ignored columns are blanked.

@@ -10,10 +10,11 @@ use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job_spec::Job;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::partition_filter::{PartitionSelection, SqlPartitionFilter};
-use sheaf_sql_planner::sql::scoring::JobQuery;
-use sheaf_sql_planner::sql::to_sql_views;
-use sheaf_table_spec::{PREPARED, SqlQuery, TableFormat, TableSpec, WriteMode};
+use sheaf_sql_planner::frontend::scoring::JobQuery;
+use sheaf_sql_planner::frontend::to_sql_views;
+use sheaf_sql_planner::open_table::partition_filter::{PartitionSelection, SqlPartitionFilter};
+use sheaf_sql_syntax::{PREPARED, SqlQuery};
+use sheaf_table_spec::{TableFormat, TableSpec, WriteMode};
 
 use crate::plan::replan;
 

@@ -7,9 +7,10 @@ use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_data_shards::query::QueryRequest;
 use sheaf_errors::JobError;
 use sheaf_job_spec::Job;
-use sheaf_sql_planner::sql::scoring::JobQuery;
-use sheaf_sql_planner::sql::{SqlView, to_sql_views, view_dependencies};
-use sheaf_table_spec::{SqlDialect, SqlQuery, TableSpec};
+use sheaf_sql_planner::frontend::scoring::JobQuery;
+use sheaf_sql_planner::frontend::{SqlView, to_sql_views, view_dependencies};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_table_spec::{SqlDialect, TableSpec};
 
 /// Returns the table's `max_error_fraction`, if it can be exceeded.
 pub fn find_error_limit(table: &TableSpec) -> Option<f64> {

@@ -3,7 +3,7 @@
 use sheaf_data_formats::convert::default_parse_options;
 use sheaf_data_formats::read_options::TableReadOptions;
 use sheaf_job_spec::Job;
-use sheaf_sql_planner::sql::select_all_sql;
+use sheaf_sql_planner::frontend::select_all_sql;
 use sheaf_table_spec::{CsvOptions, LabelUse, ScoringInput, TrainingTable};
 
 use crate::fitted::fitted_pipeline::FeaturePipeline;

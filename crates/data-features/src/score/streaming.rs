@@ -19,12 +19,12 @@ use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;
 use sheaf_job_spec::Job;
 use sheaf_learn_statistics::drift::DriftCounts;
-use sheaf_sql_planner::model_source::ModelSource;
-use sheaf_sql_planner::models::with_model_functions;
-use sheaf_sql_planner::python::PythonQueryError;
+use sheaf_sql_operators::expressions::model_source::ModelSource;
+use sheaf_sql_operators::expressions::models::with_model_functions;
+use sheaf_sql_operators::python::PythonQueryError;
+use sheaf_sql_planner::frontend::scoring::{self, JobQuery};
+use sheaf_sql_planner::frontend::{self, QueryShape, SqlTable, bundles};
 use sheaf_sql_planner::rowwise::RowwiseQuery;
-use sheaf_sql_planner::sql::scoring::{self, JobQuery};
-use sheaf_sql_planner::sql::{self, QueryShape, SqlTable, bundles};
 use sheaf_table_spec::CsvOptions;
 
 pub use self::input_columns::flatten_structs;
@@ -225,7 +225,7 @@ impl StreamingScorer {
 struct PlannedTable {
     /// The columns of the table, as the query reads them.
     table_schema: SchemaRef,
-    query: sql::PlannedQuery,
+    query: frontend::PlannedQuery,
     /// The location of the query in the job file.
     path: String,
 }
@@ -251,14 +251,15 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     let rows = flat_schema(rows, &unflattened_table_columns(job))?;
     let table_schema = Arc::new(Schema::new(rows.fields().iter().map(field).collect::<Vec<_>>()));
     let sql_tables = [SqlTable { name: table.name.clone(), schema: Arc::clone(&table_schema), provider: None }];
-    let session = &sql::with_python_functions(session, &job.functions)?;
+    let session = &frontend::with_python_functions(session, &job.functions)?;
     let source = session.copied_config().get_extension::<ModelSource>().unwrap_or_default();
     let session = &with_model_functions(session, &job.sql_models, &source)?;
     let mut job_query = JobQuery::new(job.sql())?;
     // Ignore the warnings, which apply only to JSON files.
     scoring::adapt(session, job.sql(), (&sql_tables, &[]), &mut job_query, now_ns).await;
     let JobQuery { path, sql: statement, views } = job_query;
-    let query = sql::plan(session, &sql_tables, &views, &statement, &job.params, now_ns, &path).await?.without_ordering(&path);
+    let query =
+        frontend::plan(session, &sql_tables, &views, &statement, &job.params, now_ns, &path).await?.without_ordering(&path);
     Ok(PlannedTable { table_schema, query, path })
 }
 

@@ -7,8 +7,8 @@ use sheaf_job_spec::Job;
 use sheaf_job_spec::checks::no_look_ahead;
 use sheaf_job_spec::forecast::{COLUMN_PREFIX, ForecastSpec};
 use sheaf_learn_core::program::ProgramSpec;
-use sheaf_sql_planner::sql::PlannedQuery;
-use sheaf_sql_planner::sql::scoring::target_leakage::{TargetReach, trace_target_reach};
+use sheaf_sql_planner::frontend::PlannedQuery;
+use sheaf_sql_planner::frontend::scoring::target_leakage::{TargetReach, trace_target_reach};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowPredicate};
 use crate::features::FeatureType;

@@ -6,11 +6,12 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use sheaf_data_formats::types;
 use sheaf_errors::JobError;
 use sheaf_errors::suggest::{closest_name, suggest_name};
-use sheaf_sql_planner::number_literals::{check_literals, has_decimal, type_literal};
+use sheaf_sql_planner::parser::number_literals::{check_literals, has_decimal, type_literal};
 use sheaf_sql_planner::store_assignment::{assign_sql, assignment_hint, can_assign, cast_sql};
-use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::table_change::{ChangeAction, ChangeClause};
-use sheaf_table_spec::{SqlDialect, SqlQuery, quote_identifier, quote_literal};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_syntax::table_change::{ChangeAction, ChangeClause};
+use sheaf_table_spec::{SqlDialect, quote_identifier, quote_literal};
 
 /// A clause whose columns are resolved.
 pub(super) struct ResolvedClause {

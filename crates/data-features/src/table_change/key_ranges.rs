@@ -12,8 +12,8 @@ use datafusion::common::{Column, DataFusionError, ScalarValue};
 use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_data_formats::lake::snapshot::TableSnapshot;
 use sheaf_data_formats::types;
-use sheaf_table_spec::SqlQuery;
-use sheaf_table_spec::table_change::list_join_keys;
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::table_change::list_join_keys;
 
 use super::assignments::find_field;
 use super::queries::{GeneratedQuery, ResolvedChange};

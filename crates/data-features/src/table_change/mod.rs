@@ -34,12 +34,13 @@ use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;
 use sheaf_job_spec::Job;
 use sheaf_sql_planner::execution_context::ExecutionContext;
+use sheaf_sql_planner::frontend::select_all_sql;
 use sheaf_sql_planner::open_table::count_rows;
-use sheaf_sql_planner::partition_filter::PartitionSelection;
-use sheaf_sql_planner::sql::select_all_sql;
-use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::table_change::{ChangeOperation, TableChange, find_table, may_read_table, not_delta_error};
-use sheaf_table_spec::{FileSelection, SqlQuery, TableSpec};
+use sheaf_sql_planner::open_table::partition_filter::PartitionSelection;
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_syntax::table_change::{ChangeOperation, TableChange, find_table, may_read_table, not_delta_error};
+use sheaf_table_spec::{FileSelection, TableSpec};
 
 use self::assignments::{ClauseResolver, add_fields};
 use self::key_ranges::JoinKey;

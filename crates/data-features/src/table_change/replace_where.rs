@@ -12,9 +12,10 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::ErrorKind;
 use sheaf_job_spec::{Job, WriteSpec};
-use sheaf_sql_planner::partition_filter::PartitionSelection;
-use sheaf_sql_planner::sql::select_all_sql;
-use sheaf_table_spec::{PREPARED, SqlQuery, TableFormat, TableSpec, WriteMode, WriteOptions};
+use sheaf_sql_planner::frontend::select_all_sql;
+use sheaf_sql_planner::open_table::partition_filter::PartitionSelection;
+use sheaf_sql_syntax::{PREPARED, SqlQuery};
+use sheaf_table_spec::{TableFormat, TableSpec, WriteMode, WriteOptions};
 
 use crate::plan::write_scope::WritingJob;
 

@@ -14,15 +14,17 @@ use sheaf_data_formats::source::{DatasetSource, StoredView};
 use sheaf_data_formats::table::{self, OpenTable};
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;
+use sheaf_sql_operators::expressions::models::with_model_functions;
+use sheaf_sql_operators::result_types::declare_coerced_types;
+use sheaf_sql_operators::{rules, scan};
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::models::with_model_functions;
-use sheaf_sql_planner::number_literals::EXACT_DECIMALS_HINT;
-use sheaf_sql_planner::result_types::declare_coerced_types;
-use sheaf_sql_planner::sql::{self, SqlTable, bundles, result_order};
-use sheaf_sql_planner::{open_table, physical, scan};
+use sheaf_sql_planner::frontend::{self, SqlTable, bundles, result_order};
+use sheaf_sql_planner::open_table;
+use sheaf_sql_planner::parser::number_literals::EXACT_DECIMALS_HINT;
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_models::SqlModels;
+use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonCall;
-use sheaf_table_spec::sql_models::SqlModels;
-use sheaf_table_spec::{JobParam, SqlQuery};
 
 use crate::plan::{DatasetPlan, SingleTaskPlan};
 use crate::{Dataset, sink};
@@ -89,11 +91,11 @@ impl DistributedQuery {
             Ok(SqlTable { name: name.clone(), schema: table::planning_schema(&open.columns), provider })
         };
         let sql_tables = tables.iter().map(to_sql_table).collect::<Result<Vec<_>, _>>()?;
-        let views = sql::to_sql_views(views);
-        let session = sql::with_python_functions(session, &self.functions)?;
+        let views = frontend::to_sql_views(views);
+        let session = frontend::with_python_functions(session, &self.functions)?;
         let session = with_model_functions(&session, &self.sql_models, &execution.models)?;
         let query =
-            sql::plan(&session, &sql_tables, &views, &SqlQuery::decode(&self.text), &self.params, self.now_ns, &self.path)
+            frontend::plan(&session, &sql_tables, &views, &SqlQuery::decode(&self.text), &self.params, self.now_ns, &self.path)
                 .await?;
         let plan = if self.is_ordered {
             result_order::number_rows(&query.plan, &self.path)?
@@ -103,7 +105,7 @@ impl DistributedQuery {
         let is_statement =
             views.iter().map(|view| view.sql.text()).chain([self.text.as_str()]).any(|sql| sql.ends_with(EXACT_DECIMALS_HINT));
         let plan = declare_coerced_types(plan, /* keeps_widths */ !is_statement)
-            .map_err(|e| JobError::at(&self.path, sql::message(&e)))?;
+            .map_err(|e| JobError::at(&self.path, frontend::message(&e)))?;
         let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
         if schema.fields().is_empty() {
             return Err(JobError::at(&self.path, "the query returns no columns").into());
@@ -114,7 +116,7 @@ impl DistributedQuery {
 
     /// Adds a projection that casts each column to its prepared type and drops its table qualifier.
     fn cast_to_prepared(&self, plan: LogicalPlan, schema: &SchemaRef) -> Result<LogicalPlan, DataError> {
-        let to_job_error = |e| DataError::Job(JobError::at(&self.path, sql::message(&e)));
+        let to_job_error = |e| DataError::Job(JobError::at(&self.path, frontend::message(&e)));
         let input_schema = Arc::clone(plan.schema());
         // Very wide tables are planned with their columns bundled together, so expand the bundles into plain columns.
         if bundles::has_bundles(input_schema.as_arrow()) {
@@ -152,7 +154,7 @@ impl DatasetPlan {
         let to_data_error = |e| crate::query::to_data_error(&e);
         let logical = distributed.plan(&session, execution, &self.dataset).await?;
         let plan = session.state().create_physical_plan(&logical).await.map_err(to_data_error)?;
-        let rows = execute_stream(physical::substitute_operators(plan).map_err(to_data_error)?, session.task_ctx())
+        let rows = execute_stream(rules::substitute_operators(plan).map_err(to_data_error)?, session.task_ctx())
             .map_err(to_data_error)?;
         // Only a cluster writes ordered output, so the row numbers are not needed here.
         let rows = rows.map_ok(|mut batch| {

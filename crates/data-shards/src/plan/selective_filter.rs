@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use sheaf_data_formats::source::{DatasetSource, QueryTable};
-use sheaf_sql_planner::physical::estimate_row_width;
-use sheaf_sql_planner::sql;
+use sheaf_sql_core::size_estimate::estimate_row_width;
+use sheaf_sql_planner::frontend;
 
 use crate::Dataset;
 use crate::plan::{DatasetPlan, DistributedQuery, RequiredPass};
@@ -39,7 +39,7 @@ impl DatasetPlan {
             Some(sql_text) => ("prepare".to_owned(), sql_text.clone()),
             None => {
                 let last_table = counted_dataset.views.last().map_or(&counted_dataset.table, |view| &view.name);
-                (format!("tables.{last_table}"), sql::select_all_sql(last_table))
+                (format!("tables.{last_table}"), frontend::select_all_sql(last_table))
             }
         };
         let query = DistributedQuery {

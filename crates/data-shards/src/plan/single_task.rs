@@ -13,8 +13,8 @@ use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
-use sheaf_sql_planner::physical::estimate_row_width;
-use sheaf_sql_planner::sql::bundles;
+use sheaf_sql_core::size_estimate::estimate_row_width;
+use sheaf_sql_planner::frontend::bundles;
 
 /// Maximum input size, in both file bytes and decoded column bytes. One thread processes this in a few tenths of a
 /// second.
@@ -56,7 +56,7 @@ fn estimate_input_bytes(query: &LogicalPlan) -> Result<Option<usize>> {
             P::TableScan(scan) => estimate_scan_bytes(scan),
             P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Union(_) | P::Limit(_) | P::Sort(_) => Some(0),
             P::Window(_) | P::Aggregate(_) | P::Distinct(_) | P::Values(_) | P::EmptyRelation(_) => Some(0),
-            _ if sheaf_sql_planner::inlining_barrier::is_barrier(node) => Some(0),
+            _ if sheaf_sql_planner::optimizer::inlining_barrier::is_barrier(node) => Some(0),
             // Expanding the bundled columns of a wide table does not add rows.
             _ if bundles::is_expansion(node) => Some(0),
             _ => None,

@@ -3,8 +3,8 @@
 use datafusion::common::DataFusionError;
 use sheaf_data_storage::error::{DataError, is_store_outage};
 use sheaf_errors::{JobError, format_error_chain};
-use sheaf_sql_planner::python::PythonQueryError;
-use sheaf_sql_planner::sql::{self, JOB_PATH};
+use sheaf_sql_operators::python::PythonQueryError;
+use sheaf_sql_planner::frontend::{self, JOB_PATH};
 
 /// Message prefix of [`DataError::InputChanged`]. DataFusion and Ballista pass errors on as strings, so it is
 /// recognized by this prefix.
@@ -15,8 +15,8 @@ pub fn to_data_error(error: &DataFusionError) -> DataError {
     if let Some(error) = PythonQueryError::find(error) {
         return error.into();
     }
-    if let Some(code) = sql::find_error_code(error) {
-        return DataError::Input { subject: "query".to_owned(), message: sql::message(error), code: Some(code) };
+    if let Some(code) = frontend::find_error_code(error) {
+        return DataError::Input { subject: "query".to_owned(), message: frontend::message(error), code: Some(code) };
     }
     if is_store_outage(error) {
         return DataError::Outage(format_error_chain(error));
@@ -31,7 +31,7 @@ pub fn to_data_error(error: &DataFusionError) -> DataError {
     {
         return job_error.clone().into();
     }
-    let message = sql::message(error);
+    let message = frontend::message(error);
     match root {
         DataFusionError::Plan(_)
         | DataFusionError::NotImplemented(_)

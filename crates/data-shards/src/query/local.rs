@@ -16,10 +16,10 @@ use futures::{StreamExt, TryStreamExt};
 use sheaf_data_formats::columns::batches;
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;
+use sheaf_sql_operators::rules::substitute_operators;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::physical::substitute_operators;
-use sheaf_sql_planner::{rowwise, sql};
-use sheaf_table_spec::JobSql;
+use sheaf_sql_planner::{frontend, rowwise};
+use sheaf_sql_syntax::JobSql;
 use tokio::sync::watch;
 
 use super::planned_query::AdhocQueryPlan;
@@ -110,7 +110,7 @@ impl LocalQueryRunner {
         let Some(last_table) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
         let (path, sql) = match job.prepare {
             Some(text) => ("prepare".to_owned(), text.to_owned()),
-            None => (format!("tables.{}", last_table.name), sql::select_all_sql(&last_table.name)),
+            None => (format!("tables.{}", last_table.name), frontend::select_all_sql(&last_table.name)),
         };
         let (tables, params, sql_models) = (job.tables.to_vec(), job.params.clone(), job.sql_models.clone());
         let functions = job.functions.clone();

@@ -13,14 +13,16 @@ use sheaf_data_formats::pinned;
 use sheaf_data_formats::read_options::{self, LEGACY_CSV_RULES_WARNING};
 use sheaf_data_formats::table::{self, OpenTable};
 use sheaf_data_storage::error::DataError;
+use sheaf_sql_core::deadline;
+use sheaf_sql_operators::expressions::models::with_model_functions;
+use sheaf_sql_operators::scan;
 use sheaf_sql_planner::execution_context::ExecutionContext;
-use sheaf_sql_planner::models::with_model_functions;
+use sheaf_sql_planner::frontend::{self, PlannedQuery, SqlTable, SqlView, bundles};
+use sheaf_sql_planner::open_table::partition_filter::to_memory_table;
 use sheaf_sql_planner::open_table::{self, PruningQuery};
-use sheaf_sql_planner::partition_filter::to_memory_table;
-use sheaf_sql_planner::sql::{self, PlannedQuery, SqlTable, SqlView, bundles};
-use sheaf_sql_planner::{deadline, scan};
-use sheaf_table_spec::table_change::{find_table, history_request, not_delta_error};
-use sheaf_table_spec::{SqlQuery, TableSpec, time_travel};
+use sheaf_sql_syntax::table_change::{find_table, history_request, not_delta_error};
+use sheaf_sql_syntax::{SqlQuery, time_travel};
+use sheaf_table_spec::TableSpec;
 
 use super::{QueryRequest, to_data_error};
 
@@ -43,7 +45,7 @@ impl AdhocQueryPlan {
         path: &'a str,
     ) -> BoxFuture<'a, Result<Self, DataError>> {
         Box::pin(async move {
-            let session = &sql::with_python_functions(session, &request.functions)?;
+            let session = &frontend::with_python_functions(session, &request.functions)?;
             let session = &with_model_functions(session, &request.sql_models, &execution.models)?;
             let mut request = request.clone();
             time_travel::expand(&mut request.tables, vec![&mut request.sql], &request.params, path)?;
@@ -104,7 +106,7 @@ impl AdhocQueryPlan {
             provider: None,
         }));
         let query =
-            sql::plan_ad_hoc_query(session, &sql_tables, &views, &statement, &request.params, request.now_ns, path).await?;
+            frontend::plan_ad_hoc_query(session, &sql_tables, &views, &statement, &request.params, request.now_ns, path).await?;
         let logical = deadline::optimize(session, &with_limit(&query, request.row_limit)?);
         let logical = logical.and_then(|plan| bundles::expand(plan, /* prepared */ false)).map_err(|e| to_data_error(&e))?;
         Ok(Self { tables: opened, query, logical })
@@ -123,8 +125,8 @@ impl AdhocQueryPlan {
         let commits = read_history(&execution.stores, &location, limit.unwrap_or(usize::MAX)).await?;
         let commits = commits.ok_or_else(|| not_delta_error(&table.name, path))?;
         let tables = [to_memory_table(&table.name, commits).map_err(|e| to_data_error(&e))?];
-        let statement = SqlQuery::plain(format!("{} ORDER BY version DESC", sql::select_all_sql(&table.name)));
-        let query = sql::plan_ad_hoc_query(session, &tables, &[], &statement, &request.params, request.now_ns, path).await?;
+        let statement = SqlQuery::plain(format!("{} ORDER BY version DESC", frontend::select_all_sql(&table.name)));
+        let query = frontend::plan_ad_hoc_query(session, &tables, &[], &statement, &request.params, request.now_ns, path).await?;
         let logical = deadline::optimize(session, &with_limit(&query, request.row_limit)?).map_err(|e| to_data_error(&e))?;
         Ok(Self { tables: Vec::new(), query, logical })
     }

@@ -26,8 +26,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_errors::JobError;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_sql_syntax::SqlQuery;
 use sheaf_table_spec::feature_type::FeatureType;
-use sheaf_table_spec::{JobParam, SqlQuery, quote_identifier, quote_literal};
+use sheaf_table_spec::{JobParam, quote_identifier, quote_literal};
 
 pub(crate) use self::sql::is_query;
 use crate::features::SqlExpressionPlanner;

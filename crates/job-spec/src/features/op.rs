@@ -1,6 +1,6 @@
 //! Row operations: the fixed set of primitives that every fitted feature pipeline consists of.
 //!
-//! The operations are plain data. The `dataflow` crate applies them to rows. They are stored in models, so their
+//! The operations are plain data. The `data-features` crate applies them to rows. They are stored in models, so their
 //! serialized names are frozen even where they differ from the Rust names.
 
 use std::collections::BTreeMap;

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use sheaf_errors::suggest::closest_name;
-use sheaf_table_spec::{SqlDialect, SqlQuery};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_table_spec::SqlDialect;
 
 use super::key_aliases::standard_key;
 use super::substitution::{ParamScope, is_url};

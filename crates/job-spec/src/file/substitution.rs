@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{JobParam, SqlDialect, SqlQuery};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_table_spec::{JobParam, SqlDialect};
 
 use super::suggest::did_you_mean;
 use super::yaml::{YamlScalar, shorten};

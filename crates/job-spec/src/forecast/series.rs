@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use sheaf_errors::JobError;
-use sheaf_table_spec::forecast::{ExampleSelection, ExampleSettings, SURVEY_FUNCTION, SeriesFact, SurveyPurpose};
+use sheaf_forecast::{ExampleSelection, ExampleSettings, SURVEY_FUNCTION, SeriesFact, SurveyPurpose};
 use sheaf_table_spec::{ColumnRoles, TableSpec, quote_literal};
 
 use super::quote;

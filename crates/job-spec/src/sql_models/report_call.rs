@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use sheaf_errors::JobError;
-use sheaf_table_spec::sql_models::STATEMENT_PATH;
-use sheaf_table_spec::sql_models::calls::parse_table_function;
-use sheaf_table_spec::sql_tokens::SqlTokens;
-use sheaf_table_spec::{JobParam, SqlQuery, TableSpec};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_models::STATEMENT_PATH;
+use sheaf_sql_syntax::sql_models::calls::parse_table_function;
+use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_table_spec::{JobParam, TableSpec};
 
 use crate::Job;
 

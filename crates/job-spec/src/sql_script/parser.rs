@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use sheaf_table_spec::spark_quotes::unquote;
-use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
-use sheaf_table_spec::{SqlDialect, SqlQuery, TableFormat};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::spark_quotes::unquote;
+use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_table_spec::{SqlDialect, TableFormat};
 
 use super::statements::{
     CatalogStatement, ColumnDeclaration, CreateTarget, DropStatement, ExistingObjectRule, InsertStatement, ObjectKind,

@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
-use sheaf_table_spec::{SqlDialect, SqlQuery};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_table_spec::SqlDialect;
 
 /// The keywords after which a comma no longer separates tables.
 const LATER_CLAUSES: [&str; 8] = ["select", "where", "by", "having", "qualify", "values", "update set", "lateral view"];

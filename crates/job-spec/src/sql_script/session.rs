@@ -8,12 +8,12 @@ use std::ops::Range;
 
 use serde::Serialize;
 use sheaf_errors::{ErrorCode, JobError};
-use sheaf_table_spec::SqlQuery;
-use sheaf_table_spec::spark_quotes::unquote;
-use sheaf_table_spec::sql_models::STATEMENT_PATH;
-use sheaf_table_spec::sql_tokens::{SqlTokens, TokenKind};
-use sheaf_table_spec::syntax_tree::{NodeKind, NodeMark, SyntaxNode};
-use sheaf_table_spec::table_change::{changed_table, history_request};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::spark_quotes::unquote;
+use sheaf_sql_syntax::sql_models::STATEMENT_PATH;
+use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_syntax::syntax_tree::{NodeKind, NodeMark, SyntaxNode};
+use sheaf_sql_syntax::table_change::{changed_table, history_request};
 
 use super::parser::StatementParser;
 use super::references::find_references;

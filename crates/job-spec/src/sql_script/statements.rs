@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use sheaf_table_spec::{CsvOptions, SqlQuery, TableFormat};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_table_spec::{CsvOptions, TableFormat};
 
 /// A statement that concerns the catalog.
 #[derive(Debug, Clone, PartialEq)]

@@ -24,8 +24,9 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitio
 use datafusion::prelude::SessionConfig;
 use sheaf_cluster_runtime::hold;
 use sheaf_errors::DiagnosticCode;
-use sheaf_sql_planner::physical::{QuerySettings, substitute_operators};
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::settings::QuerySettings;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::rules::substitute_operators;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio_util::sync::CancellationToken;
 

@@ -11,8 +11,8 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
 use datafusion::prelude::SessionContext;
-use sheaf_sql_planner::physical::estimate_row_bytes;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::size_estimate::estimate_row_bytes;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 use crate::planning::size_estimate::variable_width_file_bytes;
 

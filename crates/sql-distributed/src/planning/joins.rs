@@ -23,12 +23,14 @@ use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
-use sheaf_sql_planner::physical::{
-    self, ENSURE_REQUIREMENTS_RULE, PhysicalRules, QuerySettings, RequireSinglePartitionExec, estimate_output_bytes,
-    estimate_row_bytes, position_after_join_selection, with_inputs,
-};
-use sheaf_sql_planner::scan::row_positions::RowPositionExec;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::plan_rewriting::with_inputs;
+use sheaf_sql_core::settings::QuerySettings;
+use sheaf_sql_core::size_estimate::{estimate_output_bytes, estimate_row_bytes};
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::rules::{self, PhysicalRules, position_after_join_selection};
+use sheaf_sql_operators::scan::row_positions::RowPositionExec;
+use sheaf_sql_operators::workarounds::require_single_partition::RequireSinglePartitionExec;
+use sheaf_sql_operators::workarounds::reset_equivalence_properties::ENSURE_REQUIREMENTS_RULE;
 
 use super::semi_join_reduction::SemiJoinReduction;
 use crate::planning::python_parallelism::SpreadPythonCalls;
@@ -53,7 +55,7 @@ pub(crate) fn distributed_rules() -> PhysicalRules {
             true => Arc::new(ResetPropertiesAfterShuffle(Arc::new(SpreadPythonCalls(rule)))) as _,
             false => rule,
         };
-    let mut rules: PhysicalRules = physical::rules().into_iter().map(wrap_distribution_rule).collect();
+    let mut rules: PhysicalRules = rules::rules().into_iter().map(wrap_distribution_rule).collect();
     rules.insert(position_after_join_selection(&rules), Arc::new(ChooseJoins));
     // Semi-join reduction runs just before join selection.
     rules.insert(position_after_join_selection(&rules).saturating_sub(1), Arc::new(SemiJoinReduction));
@@ -295,7 +297,7 @@ mod tests {
     use arrow::datatypes::DataType;
     use datafusion::logical_expr::Operator;
     use datafusion::physical_expr::expressions::BinaryExpr;
-    use sheaf_sql_planner::physical::JOIN_SELECTION_RULE;
+    use sheaf_sql_operators::rules::JOIN_SELECTION_RULE;
 
     use super::*;
 

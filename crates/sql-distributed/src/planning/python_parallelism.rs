@@ -17,10 +17,10 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
-use sheaf_sql_planner::physical::with_inputs;
-use sheaf_sql_planner::python::{GroupKeyExec, PythonFunc};
-use sheaf_sql_planner::scan::read_files::ReadFilesExec;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::plan_rewriting::with_inputs;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::python::{GroupKeyExec, PythonFunc};
+use sheaf_sql_operators::scan::read_files::ReadFilesExec;
 use sheaf_table_spec::python::DEFAULT_BUCKETS;
 
 use crate::planning::size_estimate::peak_bytes;

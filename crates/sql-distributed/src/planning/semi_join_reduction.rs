@@ -23,8 +23,10 @@ use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
-use sheaf_sql_planner::physical::{QuerySettings, column_index, estimate_output_bytes, with_inputs};
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::plan_rewriting::{column_index, with_inputs};
+use sheaf_sql_core::settings::QuerySettings;
+use sheaf_sql_core::size_estimate::estimate_output_bytes;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 

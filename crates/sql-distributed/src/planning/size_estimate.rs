@@ -14,9 +14,10 @@ use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
 use datafusion::physical_plan::unnest::UnnestExec;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
-use sheaf_sql_planner::physical::{SequentialUnionExec, estimate_output_bytes, estimate_row_bytes};
-use sheaf_sql_planner::scan::read_files::ReadFilesExec;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::size_estimate::{estimate_output_bytes, estimate_row_bytes};
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::rules::SequentialUnionExec;
+use sheaf_sql_operators::scan::read_files::ReadFilesExec;
 
 /// The assumed number of output rows per input row of `unnest`.
 const UNNEST_FACTOR: usize = 32;

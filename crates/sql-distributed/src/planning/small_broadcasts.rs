@@ -18,8 +18,8 @@ use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
-use sheaf_sql_planner::physical::with_inputs;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::plan_rewriting::with_inputs;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_data_shards::query::INPUT_CHANGED_PREFIX;
 use sheaf_data_storage::error::{DataError, is_store_outage, list_causes};
 use sheaf_errors::{ExecutionError, UserCodeError, format_error_chain};
-use sheaf_sql_planner::python::PythonQueryError;
+use sheaf_sql_operators::python::PythonQueryError;
 
 use crate::shuffle::fetch::FETCH_FAILED_PREFIX;
 
@@ -58,7 +58,7 @@ impl TaskFailure {
             Some(UserCodeError::DiskFailed(message)) => return Some(Self { cause: FailureCause::Disk, message }),
             // A traceback or a quoted value may contain any of the patterns that are searched for below.
             Some(_) => return None,
-            None if sheaf_sql_planner::sql::find_error_code(error).is_some() => return None,
+            None if sheaf_sql_planner::frontend::find_error_code(error).is_some() => return None,
             None => {}
         }
         if let Some(message) = describe_disk_failure(error, directory) {

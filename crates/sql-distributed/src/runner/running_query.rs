@@ -12,7 +12,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use sheaf_data_shards::query::QueryProgress;
 use sheaf_data_storage::error::DataError;
-use sheaf_sql_planner::blocking::run_blocking;
+use sheaf_sql_core::blocking::run_blocking;
 use tokio::sync::broadcast;
 
 use crate::config::{TASK_PARTITIONS_KEY, query_settings, without_compression};

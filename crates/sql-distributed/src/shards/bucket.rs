@@ -29,7 +29,8 @@ use futures::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};
 use sheaf_data_formats::columns::gather::take_rows;
 use sheaf_data_shards::sink::{self, RowOrdering};
-use sheaf_sql_planner::unary::{self, unknown_partitioning};
+use sheaf_sql_core::unary;
+use sheaf_sql_core::unary::unknown_partitioning;
 
 /// Name of the column that routes a row. From the top, it has 16 bits of shuffle key, 16 bits of sort group, and the 32
 /// bits of the row's hash that follow those in the sort group.

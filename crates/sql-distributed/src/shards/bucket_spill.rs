@@ -14,7 +14,7 @@ use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::execution::spill_file::SpillFile;
 use sheaf_data_formats::columns::gather::{RowPosition, gather_rows};
-use sheaf_sql_planner::spill_file::{SegmentWriter, SpillSegment};
+use sheaf_sql_spill::spill_file::{SegmentWriter, SpillSegment};
 
 use super::bucket::to_sort_group;
 use super::external_sort::{MAX_SORT_BYTES, measure_batch, plan_spill_batches, sort_bytes};

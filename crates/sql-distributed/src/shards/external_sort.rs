@@ -14,7 +14,7 @@ use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::spill_file::SpillFile;
 use sheaf_data_formats::columns::batches::COLUMN_OVERHEAD;
 use sheaf_data_shards::sink::{RowOrdering, SortedRows};
-use sheaf_sql_planner::spill_file::{SegmentReader, SegmentWriter, SpillSegment};
+use sheaf_sql_spill::spill_file::{SegmentReader, SegmentWriter, SpillSegment};
 
 use super::bucket::external_error;
 

@@ -26,8 +26,8 @@ use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use sheaf_data_shards::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
 use sheaf_data_storage::stores::StoreRegistry;
-use sheaf_sql_planner::unary;
-use sheaf_sql_planner::unary::unknown_partitioning;
+use sheaf_sql_core::unary;
+use sheaf_sql_core::unary::unknown_partitioning;
 
 use super::bucket::external_error;
 use super::bucket_output::BucketOutput;

@@ -11,7 +11,7 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::SortMergeJoinExec;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 use crate::QueryWorker;
 use crate::planning::joins::estimate_hash_table_bytes;

@@ -15,8 +15,8 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
 use sheaf_errors::DiagnosticCode;
-use sheaf_sql_planner::traversal::TreeTraversal;
-use sheaf_sql_planner::unary::single_child;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_core::unary::single_child;
 
 use super::operators::PlanRef;
 

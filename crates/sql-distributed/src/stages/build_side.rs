@@ -12,7 +12,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::{LexOrdering, PhysicalExprRef, PhysicalSortExpr};
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::sorts::sort::SortExec;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 use super::adaptive::measure;
 use super::operators::PlanRef;

@@ -13,7 +13,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::physical_plan::{ExecutionPlanProperties, Partitioning};
 use datafusion_proto::physical_plan::PhysicalProtoConverterExtension;
 use prost::Message;
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 use super::adaptive::{Adaptation, adapt_when_resolved};
 use super::operators::{PlanRef, count_partitions};

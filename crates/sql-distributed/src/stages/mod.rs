@@ -31,8 +31,10 @@ use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, PartitionMod
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::union::UnionExec;
-use sheaf_sql_planner::physical::{QuerySettings, is_global_aggregate, with_inputs};
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::plan_rewriting::with_inputs;
+use sheaf_sql_core::settings::QuerySettings;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::workarounds::distribution_requirements::is_global_aggregate;
 
 use self::bloom_filter::PlannedFilter;
 use self::graph::{StageGraph, StageOutput};

@@ -22,7 +22,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, StandardWindowExpr, WindowExpr, WindowUDFExpr};
 use datafusion::physical_plan::{InputOrderMode, Partitioning};
-use sheaf_sql_planner::physical::is_in_scan_order;
+use sheaf_sql_operators::scan::scan_order::is_in_scan_order;
 
 use super::adaptive::{find_reader, measure, regroup};
 use super::graph::{StageGraph, StageOutput};

@@ -15,8 +15,9 @@ use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode, SortMergeJoinExec};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::unnest::UnnestExec;
-use sheaf_sql_planner::physical::{TopRowsExec, with_inputs};
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::plan_rewriting::with_inputs;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::top_rows::TopRowsExec;
 
 use super::adaptive::{measure, regroup};
 use super::operators::{PlanRef, count_partitions, is_row_wise};

@@ -14,7 +14,7 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 use crate::QueryWorker;
 use crate::planning::size_estimate::scanned_bytes;

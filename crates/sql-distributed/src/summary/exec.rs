@@ -14,8 +14,8 @@ use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
-use sheaf_sql_planner::unary;
-use sheaf_sql_planner::unary::unknown_partitioning;
+use sheaf_sql_core::unary;
+use sheaf_sql_core::unary::unknown_partitioning;
 use tokio::sync::OnceCell;
 
 use super::kernels::{self, Summary, SummaryUse};

@@ -19,11 +19,10 @@ use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskCo
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{Stream, StreamExt};
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_core::unary;
+use sheaf_sql_operators::scan::row_positions::RowPositionExec;
 use tokio_util::sync::CancellationToken;
-
-use sheaf_sql_planner::scan::row_positions::RowPositionExec;
-use sheaf_sql_planner::traversal::TreeTraversal;
-use sheaf_sql_planner::unary;
 
 /// Time for which a stream may run before it yields to other tasks.
 const YIELD_INTERVAL: Duration = Duration::from_millis(50);

@@ -25,7 +25,7 @@ use datafusion_proto::protobuf::physical_plan_node::PhysicalPlanType;
 use datafusion_proto::protobuf::{PhysicalExprNode, PhysicalExtensionExprNode, PhysicalExtensionNode, PhysicalPlanNode};
 use prost::Message;
 use prost::bytes::BufMut;
-use sheaf_sql_planner::blocking::run_blocking;
+use sheaf_sql_core::blocking::run_blocking;
 
 /// The magic prefix of an extension node's payload that holds a piece. No protobuf message starts with these bytes.
 const PIECE_PREFIX: &[u8] = b"\xff\xffpiece:";

@@ -17,8 +17,8 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{
     ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties, StatisticsArgs,
 };
-use sheaf_sql_planner::traversal::TreeTraversal;
-use sheaf_sql_planner::unary;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_core::unary;
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 

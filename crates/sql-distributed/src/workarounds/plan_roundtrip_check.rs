@@ -19,10 +19,9 @@ use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, WindowUDFExpr};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, displayable};
 use sheaf_errors::DiagnosticCode;
-
-use sheaf_sql_planner::physical::RequireSinglePartitionExec;
-use sheaf_sql_planner::traversal::TreeTraversal;
-use sheaf_sql_planner::workarounds::window_ignore_nulls::FlaggedWindowFunc;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_functions::workarounds::window_ignore_nulls::FlaggedWindowFunc;
+use sheaf_sql_operators::workarounds::require_single_partition::RequireSinglePartitionExec;
 
 /// Compares a plan with its decoded copy. Returns an error that names the operator and the property if they differ.
 pub(crate) fn check_roundtrip(planned: &Arc<dyn ExecutionPlan>, decoded: &Arc<dyn ExecutionPlan>) -> Result<()> {

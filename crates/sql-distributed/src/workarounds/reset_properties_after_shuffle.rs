@@ -22,8 +22,8 @@ use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties,
     ReplaceChildrenOptions,
 };
-use sheaf_sql_planner::traversal::TreeTraversal;
-use sheaf_sql_planner::unary;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_core::unary;
 
 type OptimizerRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 

@@ -11,8 +11,9 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
-use sheaf_sql_planner::physical::{PhysicalRules, RequireSinglePartitionExec};
-use sheaf_sql_planner::traversal::TreeTraversal;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::rules::PhysicalRules;
+use sheaf_sql_operators::workarounds::require_single_partition::RequireSinglePartitionExec;
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 

@@ -27,18 +27,19 @@ use sheaf_data_formats::table::{OpenTable, TableFileStats, TablePartitions, plan
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::expressions::models::with_model_functions;
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::sql_models::SqlModels;
 use sheaf_table_spec::python::PythonCall;
-use sheaf_table_spec::sql_models::SqlModels;
-use sheaf_table_spec::{JobParam, SqlQuery, TableFormat, TableSpec};
+use sheaf_table_spec::{JobParam, TableFormat, TableSpec};
 
 use crate::execution_context::ExecutionContext;
-use crate::models::with_model_functions;
+use crate::frontend::partition_predicates::{self, FILE_INDEX_COLUMN, TableMention};
+use crate::frontend::{self, SqlTable, SqlView};
 use crate::open_table::open_once;
-use crate::partition_filter::run_probe;
+use crate::open_table::partition_filter::run_probe;
 use crate::session::create_session;
-use crate::sql::partition_predicates::{self, FILE_INDEX_COLUMN, TableMention};
-use crate::sql::{self, SqlTable, SqlView};
-use crate::traversal::TreeTraversal;
 
 /// The size and the number of files up to which the types of a table are inferred from its skipped files too.
 const MAX_VERIFIED_BYTES: u64 = 64 << 20;
@@ -101,7 +102,7 @@ pub fn open_for_query<'a>(
                 *table = super::open_table(execution.inference(), &tables[index]).await?;
             }
         }
-        let uses_spark = sql::spark::is_used(query.views, query.sql);
+        let uses_spark = frontend::spark::is_used(query.views, query.sql);
         for column in open_tables.iter_mut().flat_map(|(_, table)| &mut table.columns) {
             column.choose_list_width(uses_spark);
         }
@@ -117,15 +118,15 @@ impl PruningQuery<'_> {
         for (name, table) in open_tables {
             schema_only_tables.push(SqlTable { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
         }
-        let Ok(session) = sql::with_python_functions(&execution.create_session(self.now_ns), self.functions) else {
+        let Ok(session) = frontend::with_python_functions(&execution.create_session(self.now_ns), self.functions) else {
             return false;
         };
         let Ok(session) = with_model_functions(&session, self.sql_models, &execution.models) else { return false };
-        sql::require_exact_names(&session);
+        frontend::require_exact_names(&session);
         let planned =
-            sql::plan_ad_hoc_query(&session, &schema_only_tables, self.views, self.sql, self.params, self.now_ns, "").await;
+            frontend::plan_ad_hoc_query(&session, &schema_only_tables, self.views, self.sql, self.params, self.now_ns, "").await;
         planned.is_ok_and(|query| {
-            query.warnings.iter().all(|warning| sql::spark_warnings::is_dialect_warning(warning))
+            query.warnings.iter().all(|warning| frontend::spark_warnings::is_dialect_warning(warning))
                 && session.state().optimize(&query.plan).is_ok()
         })
     }
@@ -289,7 +290,7 @@ impl<'q> FilePruner<'q> {
         let table = [SqlTable { name: self.name.to_owned(), schema, provider: Some(provider) }];
         let session = create_session(stores, self.query.now_ns);
         let query =
-            sql::plan_without_bundles(&session, &table, &[], probe, self.query.params, self.query.now_ns, "").await.ok()?;
+            frontend::plan_without_bundles(&session, &table, &[], probe, self.query.params, self.query.now_ns, "").await.ok()?;
         let plan = session.state().optimize(&query.plan).ok()?;
         // Find the filter that is directly above the table scan.
         let mut node = &plan;

@@ -13,7 +13,7 @@ use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
 use sheaf_errors::JobError;
-use sheaf_sql_spark::files::TextReader;
+use sheaf_sql_functions::text_formats::files::TextReader;
 use sheaf_table_spec::spark_source::{ReaderOutput, SparkReader, SparkSource};
 use sheaf_table_spec::{TableFormat, TableSpec};
 
@@ -73,7 +73,7 @@ fn list_partition_columns(files: &[PinnedFile], table: &TableSpec, source: &Spar
 }
 
 fn open_text(mut files: Vec<PinnedFile>, format: TableFormat, settings: &SparkReader) -> Result<OpenTable, JobError> {
-    let reader = TextReader::try_new(format, settings).map_err(|error| JobError::at("", crate::sql::message(&error)))?;
+    let reader = TextReader::try_new(format, settings).map_err(|error| JobError::at("", crate::frontend::message(&error)))?;
     if settings.output == ReaderOutput::FirstRecord {
         files.sort_by_key(|file| Reverse(file.size));
     }

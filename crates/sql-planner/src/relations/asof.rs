@@ -11,12 +11,12 @@ use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Window, binary_expr, cast, ident, lit, when,
 };
 use datafusion::sql::sqlparser::ast::{self, Join, JoinConstraint, JoinOperator};
+use sheaf_sql_core::rejection::reject;
 
 use super::builder::{
     RunningWindow, append, coerced_schema, columns, common_type, filter, number_duplicates, numbered_columns, project,
     sortable_key, window_aggregate, with_numbered_names,
 };
-use crate::rejection::reject;
 use crate::workarounds::asof_syntax::collect_terms;
 use crate::workarounds::domain_join::break_ties_by_all_columns;
 

@@ -11,10 +11,10 @@ use datafusion::functions::core::expr_fn::get_field;
 use datafusion::functions::core::r#struct;
 use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{Expr, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, Projection, Window, ident, lit};
+use sheaf_sql_functions::windows::asof_value::asof_value;
 
 use super::asof::{DUPLICATE, IS_LEFT, LEFT_KEY, PARTNER_TIME, RIGHT_KEY, TIME};
 use super::builder::{RunningWindow, columns, filter, numbered_columns, project, with_numbered_names};
-use crate::asof_value::asof_value;
 
 const TIE_BREAKERS: &str = "__asof_tie_breakers";
 const RIGHT_COLUMN: &str = "__asof_right_";

@@ -16,11 +16,11 @@ use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 use datafusion::sql::sqlparser::ast;
 use sheaf_data_formats::types;
+use sheaf_sql_core::rejection::reject;
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_functions::workarounds::window_ignore_nulls::with_null_treatment;
 
-use crate::rejection::reject;
-use crate::traversal::TreeTraversal;
 pub(super) use crate::workarounds::decorrelation::{columns, project};
-use crate::workarounds::window_ignore_nulls::with_null_treatment;
 
 /// Returns a call of one of the session's scalar functions.
 pub(super) fn call(name: &str, args: Vec<Expr>, context: &dyn RelationPlannerContext) -> Result<Expr> {
@@ -148,7 +148,7 @@ pub(super) fn tuple_items(expr: ast::Expr) -> Vec<ast::Expr> {
 /// Returns the schema that a plan will have after type coercion. Until then, a union reports the types of its first input.
 pub(super) fn coerced_schema(plan: &LogicalPlan, context: &dyn RelationPlannerContext) -> Result<DFSchemaRef> {
     // Shared subplans can make the traversal long.
-    if !plan.exists(|node| crate::deadline::check().map(|()| matches!(node, LogicalPlan::Union(_))))? {
+    if !plan.exists(|node| sheaf_sql_core::deadline::check().map(|()| matches!(node, LogicalPlan::Union(_))))? {
         return Ok(Arc::clone(plan.schema()));
     }
     Ok(Arc::clone(TypeCoercion::new().analyze(plan.clone(), context.context_provider().options())?.schema()))

@@ -5,7 +5,7 @@
 
 use datafusion::sql::sqlparser::ast::{Join, JoinConstraint, JoinOperator, TableFactor, TableWithJoins};
 
-use crate::column_references::reads_columns;
+use crate::parser::column_references::reads_columns;
 use crate::workarounds::asof_syntax::is_asof;
 
 /// Groups the items of a FROM clause. Doing so twice changes nothing.

@@ -5,9 +5,9 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Distinct, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
+use sheaf_sql_core::traversal::PlanTraversal;
 
 use super::{asof_timeline, distinct_on};
-use crate::traversal::PlanTraversal;
 
 #[derive(Debug)]
 pub(crate) struct LowerToWindowsRule;
@@ -19,7 +19,7 @@ impl AnalyzerRule for LowerToWindowsRule {
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let lowered = plan.transform_up_with_subqueries_dyn(|node| {
-            crate::deadline::check()?;
+            sheaf_sql_core::deadline::check()?;
             let lowered = match &node {
                 LogicalPlan::Join(join) => asof_timeline::rewrite(join)?,
                 // DataFusion can decorrelate an aggregate, but not a window.

@@ -11,6 +11,7 @@ pub(crate) mod join_groups;
 pub(crate) mod lowering;
 pub(crate) mod multiset;
 mod pivot;
+pub(crate) mod recursion;
 pub(crate) mod sample;
 pub(crate) mod series;
 mod unnest;
@@ -65,7 +66,7 @@ impl RelationPlanner for OperatorPlanner {
 }
 
 fn finish(plan: LogicalPlan, alias: Option<TableAlias>) -> Result<RelationPlanning> {
-    crate::deadline::check()?;
+    sheaf_sql_core::deadline::check()?;
     let plan = if plan.schema().functional_dependencies().is_empty() { plan } else { remove_false_dependencies(plan)? };
     Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
 }

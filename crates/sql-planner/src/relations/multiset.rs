@@ -7,12 +7,12 @@ use datafusion::common::{Result, internal_err};
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, ident, lit};
 use datafusion::sql::sqlparser::ast::{Query, SetExpr, SetOperator, SetQuantifier, TableFactor, Values};
+use sheaf_sql_core::rejection::reject;
 
 use super::builder::{
     RunningWindow, coerced_schema, columns, common_type, filter, numbered_columns, project, sortable_key, window_aggregate,
     with_numbered_names,
 };
-use crate::rejection::reject;
 
 const VALUE: &str = "__multiset_";
 const WEIGHT: &str = "__multiset_weight";

@@ -9,10 +9,10 @@ use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::utils::{conjunction, find_aggregate_exprs};
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Operator, binary_expr, ident};
 use datafusion::sql::sqlparser::ast::{self, ExprWithAlias, PivotValueSource};
+use sheaf_sql_core::rejection::reject;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 use super::builder::{call, columns, project, tuple_items};
-use crate::rejection::reject;
-use crate::traversal::TreeTraversal;
 
 /// The maximum number of columns that one PIVOT creates.
 const MAX_COLUMNS: usize = 1_000;

@@ -9,9 +9,9 @@ use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, ident, lit};
 use datafusion::sql::sqlparser::ast::{self, TableSampleKind, TableSampleUnit};
 use sheaf_data_formats::types;
+use sheaf_sql_core::rejection::reject;
 
 use super::builder::{append, call, columns, filter, number_duplicates, project};
-use crate::rejection::reject;
 
 const HINT: &str = "write TABLESAMPLE (10 PERCENT) or TABLESAMPLE (100 ROWS), optionally followed by REPEATABLE (7)";
 const ROW_HASH: &str = "__sample_hash";

@@ -8,9 +8,9 @@ use datafusion::common::{Column, DFSchema, NullHandling, Result, ScalarValue};
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Operator, ident, lit};
 use datafusion::sql::sqlparser::ast::{self, FunctionArg, FunctionArgExpr, ObjectName};
+use sheaf_sql_core::rejection::reject;
 
 use super::builder::{call, explode, filter, project};
-use crate::rejection::reject;
 
 /// The maximum number of rows in a series of integers.
 const MAX_ROWS: i64 = 10_000_000_000;

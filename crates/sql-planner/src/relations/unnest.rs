@@ -5,9 +5,9 @@ use datafusion::common::{Column, NullHandling, Result, TableReference, internal_
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, cast, lit};
 use datafusion::sql::sqlparser::ast::{Join, JoinConstraint, JoinOperator, TableAlias, TableFactor};
+use sheaf_sql_core::rejection::reject;
 
 use super::builder::{call, columns, explode, filter};
-use crate::rejection::reject;
 
 /// Plans a join whose right side unnests columns of its left side.
 pub(super) fn plan_join(left: LogicalPlan, join: Join, context: &mut dyn RelationPlannerContext) -> Result<LogicalPlan> {

@@ -8,9 +8,9 @@ use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::utils::disjunction;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, cast, ident, lit};
 use datafusion::sql::sqlparser::ast::{self, ExprWithAlias};
+use sheaf_sql_core::rejection::reject;
 
 use super::builder::{call, coerced_schema, columns, common_type, explode, filter, tuple_items};
-use crate::rejection::reject;
 
 const HINT: &str = "write UNPIVOT (v FOR name IN (a, b)) or UNPIVOT ((v, w) FOR name IN ((a, b), (c, d)))";
 

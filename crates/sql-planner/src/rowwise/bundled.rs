@@ -17,10 +17,10 @@ use datafusion::prelude::SessionContext;
 use sheaf_data_formats::columns::batches::prepared_schema;
 use sheaf_data_formats::types;
 use sheaf_data_storage::error::DataError;
+use sheaf_sql_core::bundle_schema;
 
 use super::{RowwiseQuery, RowwiseStep};
-use crate::bundle_schema;
-use crate::sql::bundles::{self, BundledTable};
+use crate::frontend::bundles::{self, BundledTable};
 
 /// Returns the table of a row-wise plan if it has bundles.
 pub(super) fn find_table(mut plan: &LogicalPlan) -> Option<BundledTable> {

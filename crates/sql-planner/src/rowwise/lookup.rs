@@ -13,9 +13,9 @@ use datafusion::common::{HashMap, NullEquality, Result, not_impl_err};
 use datafusion::logical_expr::{Expr, ExprSchemable, Join, JoinType, LogicalPlan};
 use datafusion::physical_expr::PhysicalExpr;
 use sheaf_data_formats::columns::batches::new_batch;
+use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
 
 use super::{RowwiseQuery, to_physical, with_nullable_fields};
-use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Returns whether a plan only scans, filters, projects and joins tables.
 pub fn has_only_joins(plan: &LogicalPlan) -> bool {

@@ -20,9 +20,9 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, TryCast, binary_expr, lit};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use sheaf_data_formats::types;
+use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
+use sheaf_sql_functions::workarounds::keep_cast::{keep_cast, unwrap_keep_cast};
 
-use crate::traversal::{PlanTraversal, TreeTraversal};
-use crate::workarounds::keep_cast::{keep_cast, unwrap_keep_cast};
 use crate::workarounds::simplifier_guards::{match_both_zeros, separate_in_lists};
 
 /// The name of the rule that unwraps casts.
@@ -30,7 +30,7 @@ pub(crate) const SIMPLIFIER: &str = "simplify_expressions";
 
 /// Runs the [`SIMPLIFIER`] with the inexact casts hidden from it, and with the guards for IN lists.
 #[derive(Debug)]
-pub(crate) struct ExactCastUnwrapping(pub(crate) crate::logical_rule::Rule);
+pub(crate) struct ExactCastUnwrapping(pub(crate) sheaf_sql_core::logical_rule::Rule);
 
 impl OptimizerRule for ExactCastUnwrapping {
     fn name(&self) -> &str {

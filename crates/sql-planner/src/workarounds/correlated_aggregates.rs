@@ -18,8 +18,8 @@ use datafusion::logical_expr::{
     Aggregate, Distinct, Expr, FetchType, Filter, Join, JoinType, LogicalPlan, Operator, SkipType, Subquery, SubqueryAlias,
     binary_expr, cast, lit, when,
 };
+use sheaf_sql_core::traversal::TreeTraversal;
 
-use crate::traversal::TreeTraversal;
 use crate::workarounds::decorrelation::{DuplicateRows, columns, is_correlated, is_simple, lift_predicates, project};
 
 /// Rewrites the subqueries in the expressions of one plan node.

@@ -21,10 +21,10 @@ use datafusion::logical_expr::{
     Aggregate, Distinct, Expr, FetchType, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection, SkipType,
     Window, ident, lit,
 };
+use sheaf_sql_core::rejection::reject;
+use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
 
-use crate::rejection::reject;
 use crate::row_numbers::replace_sort;
-use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Specifies whether duplicate rows of a subquery affect its consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

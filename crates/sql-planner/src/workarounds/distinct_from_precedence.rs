@@ -16,8 +16,8 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
-use crate::nesting_limit::MAX_SQL_DEPTH;
-use crate::walk;
+use crate::parser::nesting_limit::MAX_SQL_DEPTH;
+use crate::parser::walk;
 
 const DISTINCT: &str = "IS DISTINCT FROM";
 const NOT_DISTINCT: &str = "IS NOT DISTINCT FROM";
@@ -31,7 +31,7 @@ const OPERATORS: [(&str, &[Keyword]); 2] = [
 /// Returns a parser for `sql`. Its output must pass through [`restore`] before it is planned.
 pub(crate) fn parser(sql: &str) -> Result<DFParser<'static>> {
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(ParserError::from)?;
-    let tokens = crate::lambda_syntax::rewrite_tokens(tokens);
+    let tokens = crate::parser::lambda_syntax::rewrite_tokens(tokens);
     let tokens = super::asof_syntax::mark_joins(tokens);
     let mut rewritten_tokens = Vec::with_capacity(tokens.len());
     let mut rest = &tokens[..];
@@ -59,7 +59,7 @@ fn matched_length(tokens: &[TokenWithSpan], keywords: &[Keyword]) -> Option<usiz
 /// Replaces the custom operators in a parsed statement or expression by the standard expressions.
 pub(crate) fn restore(parsed: &mut impl VisitMut) {
     let ControlFlow::Continue(()) = walk::visit_expressions::<Infallible>(parsed, |expr| {
-        crate::lambda_syntax::restore(expr);
+        crate::parser::lambda_syntax::restore(expr);
         if let Expr::BinaryOp { left, op: BinaryOperator::Custom(name), right } = expr
             && (name == DISTINCT || name == NOT_DISTINCT)
         {

@@ -10,9 +10,9 @@ use datafusion::common::{JoinType, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, find_out_reference_exprs, split_conjunction};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, ident, lit, when};
+use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
 
 use super::decorrelation::{columns, contains_subquery, is_correlated, project};
-use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Rewrites the scalar subqueries of a projection or filter. Their correlated predicates must already be in one filter.
 pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -50,7 +50,7 @@ pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 /// The added filter mentions every column, and the optimizer removes it.
 pub(crate) fn break_ties_by_all_columns(plan: LogicalPlan) -> Result<LogicalPlan> {
     let breaks_ties = |node: &LogicalPlan| matches!(node, LogicalPlan::Limit(_) | LogicalPlan::Window(_));
-    if !plan.exists(|node| crate::deadline::check().map(|()| breaks_ties(node)))? {
+    if !plan.exists(|node| sheaf_sql_core::deadline::check().map(|()| breaks_ties(node)))? {
         return Ok(plan);
     }
     let row = datafusion::functions::core::r#struct().call(columns(&plan));

@@ -18,8 +18,7 @@ use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, Relati
 use datafusion::logical_expr::{Distinct, LogicalPlan};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use datafusion::sql::sqlparser::ast::{Ident, TableAlias, TableFactor};
-
-use crate::traversal::PlanTraversal;
+use sheaf_sql_core::traversal::PlanTraversal;
 
 /// The optimizer rules that read functional dependencies.
 pub(crate) const CONSUMERS: [&str; 4] =
@@ -27,7 +26,7 @@ pub(crate) const CONSUMERS: [&str; 4] =
 
 /// Runs one of the [`CONSUMERS`] on a plan from which the false dependencies have been removed.
 #[derive(Debug)]
-pub(crate) struct WithTrueDependencies(pub(crate) crate::logical_rule::Rule);
+pub(crate) struct WithTrueDependencies(pub(crate) sheaf_sql_core::logical_rule::Rule);
 
 impl OptimizerRule for WithTrueDependencies {
     fn name(&self) -> &str {
@@ -63,7 +62,7 @@ impl RelationPlanner for TrueDependencyPlanner {
         }
         let alias = alias.replace(TableAlias { explicit: true, name: Ident::new(DELEGATED), columns: Vec::new(), at: None });
         let mut plan = context.plan(relation)?;
-        crate::deadline::check()?;
+        sheaf_sql_core::deadline::check()?;
         if !plan.schema().functional_dependencies().is_empty() {
             plan = remove_false_dependencies(plan)?;
         }

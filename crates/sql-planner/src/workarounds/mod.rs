@@ -4,27 +4,16 @@
 //! docs/internals/upstream-workarounds.md lists the others.
 
 pub(crate) mod aggregate_name_collisions;
-pub(crate) mod array_has;
 pub(crate) mod asof_syntax;
 pub(crate) mod cast_unwrapping;
 pub(crate) mod correlated_aggregates;
 pub(crate) mod decorrelation;
 pub(crate) mod distinct_from_precedence;
-pub(crate) mod distribution_requirements;
 pub(crate) mod domain_join;
 pub(crate) mod empty_grouping_sets;
 pub(crate) mod functional_dependencies;
 pub(crate) mod ignore_nulls_placement;
-pub(crate) mod keep_cast;
-pub(crate) mod lambda_variables;
-pub(crate) mod null_fields;
 pub(crate) mod null_struct_fields;
 pub(crate) mod opaque_subplans;
-pub(crate) mod percentile_cont;
-pub(crate) mod pushdown_guards;
-pub(crate) mod require_single_partition;
-pub(crate) mod reset_equivalence_properties;
 pub(crate) mod simplifier_guards;
 pub(crate) mod sort_key_ranges;
-pub(crate) mod to_timestamp;
-pub mod window_ignore_nulls;

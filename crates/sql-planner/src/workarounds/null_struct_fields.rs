@@ -7,10 +7,10 @@
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan, Unnest};
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_functions::workarounds::null_fields::null_fields;
 
-use crate::traversal::TreeTraversal;
 use crate::workarounds::decorrelation::{columns, project};
-use crate::workarounds::null_fields::null_fields;
 
 /// Guards each field access in an expression.
 pub(crate) fn guard_accesses(expr: Expr) -> Result<Transformed<Expr>> {

@@ -11,8 +11,7 @@ use datafusion::common::{DFSchemaRef, Result};
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNodeCore};
-
-use crate::traversal::PlanTraversal;
+use sheaf_sql_core::traversal::PlanTraversal;
 
 /// The number of consecutive projections, filters and aliases from which a table is hidden.
 const MIN_CHAIN_NODES: usize = 10;

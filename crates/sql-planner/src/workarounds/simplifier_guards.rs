@@ -12,10 +12,10 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr, lit};
+use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
+use sheaf_sql_functions::workarounds::keep_cast::{keep_cast, unwrap_keep_cast};
 
 use super::decorrelation::contains_subquery;
-use super::keep_cast::{keep_cast, unwrap_keep_cast};
-use crate::traversal::{PlanTraversal, TreeTraversal};
 
 /// Guards CASE, the bitwise operators and IN lists of columns, before optimization. Doing so twice is harmless.
 pub(crate) fn guard_expression(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {

@@ -9,9 +9,8 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Operator, Projection, Sort, SortExpr, ident};
-
-use crate::restore_schema::restore_columns;
-use crate::traversal::TreeTraversal;
+use sheaf_sql_core::restore_schema::restore_columns;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 /// Rewrites a sort or an aggregate, and leaves other nodes alone.
 pub(crate) fn project_keys(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

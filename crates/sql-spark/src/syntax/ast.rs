@@ -4,8 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-
-use crate::settings::SessionSettings;
+use sheaf_sql_functions::settings::SessionSettings;
 
 /// An expression and its place in the SQL text.
 pub(crate) struct Expr {

@@ -1,11 +1,11 @@
 //! Parses function calls and windows. Keyword forms such as `SUBSTRING(s FROM 2)` become ordinary calls.
 
-use sheaf_table_spec::syntax_tree::NodeKind;
+use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
+use sheaf_sql_syntax::syntax_tree::NodeKind;
 
 use super::Parser;
 use super::ast::{Call, Expr, ExprKind, Frame, FrameBound, Literal, SortKey, Window, WindowSpec};
 use super::lexer::TokenKind;
-use crate::error::{SqlResult, reject, unsupported};
 
 impl Parser<'_> {
     /// Parses the arguments and clauses that follow a function's name.

@@ -1,11 +1,11 @@
 //! Parses expressions, with Spark's operator precedence.
 
-use sheaf_table_spec::syntax_tree::NodeKind;
+use sheaf_sql_functions::error::{SqlResult, reject};
+use sheaf_sql_syntax::syntax_tree::NodeKind;
 
 use super::Parser;
 use super::ast::{Call, Expr, ExprKind, Like, Literal, Query};
 use super::lexer::TokenKind;
-use crate::error::{SqlResult, reject};
 
 /// The maximum height of an expression tree.
 const MAX_HEIGHT: usize = 250;

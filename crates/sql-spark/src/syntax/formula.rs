@@ -1,10 +1,10 @@
 //! Separates the arithmetic of a custom metric from the arguments of its aggregates.
 
 use arrow::datatypes::DataType;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
 
 use super::ast::{Call, Expr, ExprKind, Literal};
 use super::{is_listed, parse_expression, with_stack};
-use crate::error::{SparkSqlError, SqlResult, reject};
 
 /// Returns arithmetic over aggregates in the default dialect's syntax. The argument of each aggregate becomes a string that
 /// holds a numeric Spark expression: `sum(a / 2) / 3L` gives `(sum('a / 2') / 3)`.

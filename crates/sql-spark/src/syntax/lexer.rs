@@ -3,11 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_table_spec::spark_quotes::unquote;
-use sheaf_table_spec::sql_tokens::SESSION_HINT;
-
-use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
-use crate::settings::SessionSettings;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
+use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_syntax::spark_quotes::unquote;
+use sheaf_sql_syntax::sql_tokens::SESSION_HINT;
 
 /// Longer symbols come before their prefixes. `>>` is two tokens, because it may close two types.
 const SYMBOLS: &str = "<=> <> <= << >= == => != !< !> -> :: || |> ( ) [ ] , . ; : + - * / % & | ^ ~ ! = < > @";

@@ -1,13 +1,12 @@
 //! Parses literals and gives them Spark's types: `1` is an INT, `1.5` a DECIMAL(2,1) and `1e0` a DOUBLE.
 
 use arrow::datatypes::DataType;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
+use sheaf_sql_functions::values::datum::MICROS_PER_DAY;
 
 use super::ast::Literal;
 use super::lexer::TokenKind;
 use super::{Parser, types};
-use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
-
-pub(crate) const MICROS_PER_DAY: i64 = 86_400_000_000;
 
 /// The interval units, with their length in months or in microseconds.
 const UNITS: [(&str, i64); 9] = [

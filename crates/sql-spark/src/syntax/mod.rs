@@ -8,20 +8,20 @@ mod calls;
 mod expressions;
 pub mod formula;
 mod lexer;
-pub(crate) mod literals;
+pub mod literals;
 pub mod outline;
 mod queries;
 mod tables;
 pub mod tree;
-pub(crate) mod types;
+pub mod types;
+
+use sheaf_errors::ErrorCode;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
+use sheaf_sql_syntax::syntax_tree::NodeMark;
 
 use ast::{Expr, Query};
 use lexer::{Token, TokenKind};
 use outline::QueryOutline;
-use sheaf_errors::ErrorCode;
-use sheaf_table_spec::syntax_tree::NodeMark;
-
-use crate::error::{SparkSqlError, SqlResult, reject};
 
 /// The maximum length in bytes of a query, and of its translation.
 pub(crate) const MAX_SQL_BYTES: usize = 1 << 20;

@@ -1,10 +1,10 @@
 //! Parses queries: WITH, set operations, SELECT and GROUP BY.
 
-use sheaf_table_spec::syntax_tree::NodeKind;
+use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
+use sheaf_sql_syntax::syntax_tree::NodeKind;
 
 use super::Parser;
 use super::ast::{Expr, ExprKind, FromClause, Query, QueryBody, Select, SelectItem, SortKey, TableAlias, Window};
-use crate::error::{SqlResult, reject, unsupported};
 
 /// The maximum number of grouping sets of one GROUP BY.
 const MAX_GROUPING_SETS: usize = 4096;

@@ -1,10 +1,10 @@
 //! Parses the FROM clause: tables, joins, LATERAL VIEW, PIVOT and UNPIVOT.
 
-use sheaf_table_spec::syntax_tree::NodeKind;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, unsupported};
+use sheaf_sql_syntax::syntax_tree::NodeKind;
 
 use super::Parser;
 use super::ast::{FromClause, FromStep, Join, JoinCondition, Pivot, Table, TableAlias, TableSource, Unpivot};
-use crate::error::{SparkSqlError, SqlResult, unsupported};
 
 /// The spellings of each join type.
 const JOIN_TYPES: [(&str, &str); 13] = [

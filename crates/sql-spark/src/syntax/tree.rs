@@ -3,11 +3,11 @@
 //! The parser marks the nodes while it builds its own tree. It sees the text before time travel and model calls are
 //! expanded, so it accepts their syntax here, and leaves the checks to the expansion.
 
-use sheaf_table_spec::syntax_tree::{NodeKind, NodeMark, SyntaxNode};
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, unsupported};
+use sheaf_sql_syntax::syntax_tree::{NodeKind, NodeMark, SyntaxNode};
 
 use super::Parser;
 use super::types::type_ddl;
-use crate::error::{SparkSqlError, SqlResult, unsupported};
 
 /// Returns the tree of a query.
 pub fn parse_query(sql: &str) -> Result<SyntaxNode, SparkSqlError> {

@@ -1,23 +1,12 @@
 //! Parses the types in casts, and prints them for `spark_cast`.
 
-use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+use arrow::datatypes::{DataType, TimeUnit};
+use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
+use sheaf_sql_functions::values::types::{list_of, map_of, map_types, struct_of, timestamp_type, type_name};
 use sheaf_table_spec::SqlDialect;
 
 use super::Parser;
 use super::lexer::TokenKind;
-use crate::error::{SqlResult, reject, unsupported};
-use crate::types::{list_of, map_of, map_types, struct_of, timestamp_type, type_name};
-
-/// INTERVAL YEAR TO MONTH.
-pub(crate) const MONTHS: DataType = DataType::Interval(IntervalUnit::YearMonth);
-/// INTERVAL DAY. Unlike other day-time intervals, it gives a date when it is added to a date.
-pub(crate) const DAYS: DataType = DataType::Interval(IntervalUnit::DayTime);
-/// INTERVAL DAY TO SECOND.
-pub(crate) const DURATION: DataType = DataType::Duration(TimeUnit::Microsecond);
-
-pub(crate) fn is_interval(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
-}
 
 /// Returns the type without parameters that has this lower-case name.
 pub(crate) fn find_simple_type(name: &str) -> Option<DataType> {

@@ -1,9 +1,9 @@
 //! Argument checks and conversions that scalar, aggregate, window and table functions share.
 
 use arrow::datatypes::DataType;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
 
 use super::value::{Form, Value};
-use crate::error::{SparkSqlError, SqlResult, reject};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal};
 
 /// Rejects the clauses that only aggregate and window functions take.

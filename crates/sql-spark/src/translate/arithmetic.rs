@@ -1,14 +1,14 @@
 //! Translates arithmetic and bitwise operators, with Spark's implicit casts of their operands.
 
 use arrow::datatypes::{DataType, TimeUnit};
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
+use sheaf_sql_functions::operators::arithmetic::Operation;
+use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_functions::values::intervals::{DAYS, DURATION, MONTHS, is_interval};
+use sheaf_sql_functions::values::types::{common_type_in_mode, is_instant, timestamp_type, type_name};
 
 use super::value::{Form, Value};
-use crate::error::{SparkSqlError, SqlResult, reject};
-use crate::operators::arithmetic::Operation;
-use crate::settings::SessionSettings;
 use crate::syntax::ast::Literal;
-use crate::syntax::types::{DAYS, DURATION, MONTHS, is_interval};
-use crate::types::{common_type_in_mode, is_instant, timestamp_type, type_name};
 
 /// The depth from which wrapping arithmetic gets further arguments, to stay within the planner's limit on nesting.
 const MAX_NESTED_CALLS: usize = 8;

@@ -5,6 +5,12 @@
 
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use sheaf_errors::suggest::closest_name;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
+use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_functions::values::intervals::{DAYS, is_interval};
+use sheaf_sql_functions::values::types::{
+    VARIANT, canonical_type, common_type, list_of, map_types, struct_of, timestamp_type, type_name,
+};
 use sheaf_table_spec::quote_identifier;
 
 use super::arguments::{check_plain, misplaced_row_function, to_plain_literal, wrong_argument_count};
@@ -15,12 +21,9 @@ use super::session_calls::{adapt_call, widen_legacy_arguments};
 use super::value::{Form, Value, reject_variant, unify};
 use super::variants::VARIANT_FUNCTIONS;
 use super::{Translator, aggregates, arithmetic, generators, windows};
-use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
-use crate::settings::SessionSettings;
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal};
-use crate::syntax::types::{DAYS, find_simple_type, is_interval};
+use crate::syntax::types::find_simple_type;
 use crate::syntax::{ROW_FUNCTIONS, is_listed};
-use crate::types::{VARIANT, canonical_type, common_type, list_of, map_types, struct_of, timestamp_type, type_name};
 
 /// The functions that [`expand`] handles.
 const EXPANDED: &str = "coalesce curdate current_date current_timestamp equal_null if ifnull isnotnull isnull localtimestamp mod \
@@ -328,7 +331,10 @@ fn expand(name: &str, mut args: Vec<Value>, settings: &SessionSettings) -> SqlRe
             let text = Value::string(&type_name(&a.data_type));
             case(&[Value::boolean(format!("(false AND {})", test_null(a, false).sql))], vec![text.clone(), text], name, settings)
         }
-        ("schema_of_json", [document]) => match document.as_string().and_then(crate::json::infer_schema) {
+        ("schema_of_json", [document]) => match document
+            .as_string()
+            .and_then(sheaf_sql_functions::text_formats::json::infer_schema)
+        {
             Some(schema) => Ok(Value::string(&schema)),
             None => reject("schema_of_json needs a literal of valid JSON without repeated keys", "paste one document in quotes"),
         },

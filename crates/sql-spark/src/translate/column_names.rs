@@ -1,12 +1,12 @@
 //! The names that Spark gives to columns without an alias, such as `(a + 1)` and `count(1)`.
 
 use arrow::datatypes::DataType;
+use sheaf_sql_functions::values::types::type_name;
 
 use super::scope::Column;
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Window};
 use crate::syntax::types::find_simple_type;
 use crate::syntax::{is_listed, is_same_name, with_stack};
-use crate::types::type_name;
 
 /// Functions whose name is printed in upper case.
 const UPPER_CASE: &str = "acos acosh asin asinh atan atan2 atanh cbrt ceil cos cosh cot csc degrees dense_rank e exp expm1 floor hypot \
@@ -71,7 +71,7 @@ fn describe_kind(input: &[Column], kind: &ExprKind) -> String {
         ExprKind::Literal(Literal::Null) => "NULL".to_owned(),
         ExprKind::Literal(Literal::Boolean(truth)) => truth.to_string(),
         ExprKind::Literal(Literal::Number(text, DataType::Float64)) => {
-            text.parse().map_or_else(|_| text.clone(), crate::cast::format_double)
+            text.parse().map_or_else(|_| text.clone(), sheaf_sql_functions::values::cast::format_double)
         }
         ExprKind::Literal(Literal::Number(text, _) | Literal::String(text)) | ExprKind::Parameter(text) => text.clone(),
         ExprKind::Literal(Literal::Binary(digits)) => format!("X'{}'", digits.to_uppercase()),

@@ -1,8 +1,9 @@
 //! Conditional expressions over translated values: IS NULL, CASE and COALESCE.
 
+use sheaf_sql_functions::error::SqlResult;
+use sheaf_sql_functions::settings::SessionSettings;
+
 use super::value::{Value, unify};
-use crate::error::SqlResult;
-use crate::settings::SessionSettings;
 
 pub(super) fn test_null(value: &Value, is_negated: bool) -> Value {
     Value::boolean(format!("({} IS {}NULL)", value.sql, if is_negated { "NOT " } else { "" }))

@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, IntervalUnit};
+use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
+use sheaf_sql_functions::values::cast::{can_cast, is_legacy_cast};
+use sheaf_sql_functions::values::intervals::{DAYS, is_interval};
+use sheaf_sql_functions::values::types::{VARIANT, contains_type, type_name};
 
 use super::conditionals::{case, test_null};
 use super::predicates::{compare, negate};
@@ -10,12 +14,8 @@ use super::row_identity::find_row_function;
 use super::scope::{Scope, Usage, access_field, unknown_column};
 use super::value::{Form, Value, check_width, reject_variant};
 use super::{Translator, arithmetic, calls};
-use crate::cast::{can_cast, is_legacy_cast};
-use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::{Expr, ExprKind, Literal};
 use crate::syntax::is_listed;
-use crate::syntax::types::{DAYS, is_interval};
-use crate::types::{VARIANT, contains_type, type_name};
 
 impl Translator<'_> {
     pub(super) fn expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<Value> {

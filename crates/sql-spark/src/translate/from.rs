@@ -2,6 +2,9 @@
 
 use arrow::datatypes::DataType;
 use sheaf_errors::ErrorCode;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
+use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_functions::values::types::canonical_type;
 use sheaf_table_spec::quote_identifier;
 use sheaf_table_spec::wildcard_table::{TABLE_SUFFIX, find_prefix};
 
@@ -12,11 +15,8 @@ use super::predicates::{compare, connect};
 use super::queries::{OutputColumn, Rows, project_ordered};
 use super::scope::{Column, OrderKey, Scope, require_column, suggest};
 use super::value::{Form, Value, check_width, join_sql, unify_rows};
-use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
-use crate::settings::SessionSettings;
 use crate::syntax::ast::{Expr, ExprKind, FromClause, FromStep, Join, JoinCondition, Literal, Table, TableAlias, TableSource};
 use crate::syntax::{is_same_name, with_stack};
-use crate::types::canonical_type;
 
 /// The maximum number of columns of a FROM clause or a select list, as in the default dialect.
 pub(super) const MAX_COLUMNS: usize = 20_000;

@@ -5,9 +5,10 @@
 //! alias and rewrites it to NOT IN. It can also apply that rewrite through casts, structs and comparisons, but not
 //! through `c IS FALSE` or `CASE WHEN c`.
 
+use sheaf_sql_functions::error::{SqlResult, reject};
+
 use super::Translator;
 use super::scope::{Scope, find_column};
-use crate::error::{SqlResult, reject};
 use crate::syntax::ast::{Expr, ExprKind, Literal};
 use crate::syntax::types::find_simple_type;
 use crate::syntax::{is_listed, with_stack};

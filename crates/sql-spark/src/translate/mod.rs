@@ -33,15 +33,15 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::execution::SessionState;
-use queries::{OutputColumn, Rows};
-use scope::{Column, Scope, Usage};
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
+use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_table_spec::quote_identifier;
 use twox_hash::XxHash64;
 
-use crate::error::{SparkSqlError, SqlResult, reject};
-use crate::settings::SessionSettings;
 use crate::syntax::ast::ExprKind;
 use crate::syntax::{self, MAX_SQL_BYTES};
+use queries::{OutputColumn, Rows};
+use scope::{Column, Scope, Usage};
 
 /// The maximum total length of all intermediate results. Aliases and `*` can make it grow much faster than the query.
 const MAX_WORK_BYTES: usize = 64 << 20;
@@ -67,7 +67,7 @@ pub trait SparkCatalog {
 pub struct TranslatedQuery {
     /// The text of the query. Parameters remain placeholders.
     pub sql: String,
-    /// The result's columns, with [canonical types](crate::types::canonical_type). The catalog must keep their metadata.
+    /// The result's columns, with [canonical types](sheaf_sql_functions::values::types::canonical_type). The catalog must keep their metadata.
     pub schema: Schema,
     /// Whether Spark would return the rows in the order of an ORDER BY.
     pub is_sorted: bool,

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use arrow::datatypes::{DataType, Field, Fields};
 use sheaf_errors::ErrorKind;
 use sheaf_errors::suggest::closest_name;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
+use sheaf_sql_functions::values::types::{list_of, map_types, type_name};
 use sheaf_table_spec::wildcard_table::TABLE_SUFFIX;
 
 use super::Translator;
 use super::value::{Form, Value, reject_variant};
-use crate::error::{SparkSqlError, SqlResult, reject};
 use crate::syntax::ast::{ExprKind, Literal, Select};
 use crate::syntax::is_same_name;
-use crate::types::{list_of, map_types, type_name};
 
 /// A name that an expression can use.
 #[derive(Clone)]

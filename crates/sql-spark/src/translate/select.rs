@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use arrow::datatypes::DataType;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
+use sheaf_sql_functions::values::intervals::{DAYS, DURATION, is_interval};
 use sheaf_table_spec::quote_identifier;
 
 use super::Translator;
@@ -13,10 +15,8 @@ use super::predicates::connect;
 use super::queries::{Rows, project, project_ordered};
 use super::scope::{Column, OrderKey, Scope, Usage, find_column};
 use super::value::{Form, Value, has_floats, reject_variant};
-use crate::error::{SparkSqlError, SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
 use crate::syntax::is_same_name;
-use crate::syntax::types::{DAYS, DURATION, is_interval};
 
 /// The keys of ORDER BY: the position of each in the select list, and its direction.
 type Ordering = Vec<(usize, String)>;

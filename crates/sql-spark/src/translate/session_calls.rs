@@ -5,17 +5,17 @@
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::ScalarValue;
+use sheaf_sql_functions::error::{SparkSqlError, SqlResult, unsupported};
+use sheaf_sql_functions::registry::find_argument_types;
+use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_functions::values::datum::MICROS_PER_DAY;
+use sheaf_sql_functions::values::intervals::{DAYS, MONTHS};
+use sheaf_sql_functions::values::types::{contains_type, is_instant, list_of, timestamp_type};
 
 use super::arithmetic::promote_string;
 use super::value::{Form, Value, unify};
-use crate::error::{SparkSqlError, SqlResult, unsupported};
-use crate::registry::find_argument_types;
-use crate::settings::SessionSettings;
 use crate::syntax::ast::Literal;
 use crate::syntax::is_listed;
-use crate::syntax::literals::MICROS_PER_DAY;
-use crate::syntax::types::{DAYS, MONTHS};
-use crate::types::{contains_type, is_instant, list_of, timestamp_type};
 
 /// The functions whose kernels read the mode.
 const READ_MODE: &str = "abs bround ceil ceiling conv elt floor make_date make_interval make_timestamp make_timestamp_ltz \

@@ -3,6 +3,8 @@
 //! One subquery marks the first and the last row of each session, and a second one copies the marks to the rows between.
 
 use arrow::datatypes::DataType;
+use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
+use sheaf_sql_functions::values::types::timestamp_type;
 
 use super::Translator;
 use super::arguments::wrong_argument_count;
@@ -10,9 +12,7 @@ use super::from::Relation;
 use super::generators::{constant_duration, window_bound_type};
 use super::scope::{Column, Scope};
 use super::value::{Value, join_sql};
-use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, Expr, ExprKind, Select};
-use crate::types::timestamp_type;
 
 /// The name of the function and of its column.
 const NAME: &str = "session_window";

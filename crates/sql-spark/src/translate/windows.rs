@@ -1,6 +1,9 @@
 //! Translates OVER clauses, and the ranking, offset and value functions.
 
 use arrow::datatypes::DataType;
+use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
+use sheaf_sql_functions::values::datum::MICROS_PER_DAY;
+use sheaf_sql_functions::values::types::is_instant;
 
 use super::Translator;
 use super::arguments::{constant_integer, wrong_argument_count};
@@ -8,11 +11,8 @@ use super::conditionals::{case, test_null};
 use super::row_identity::FIRST_AND_LAST;
 use super::scope::{Scope, print_order};
 use super::value::{Form, Value, join_sql};
-use crate::error::{SqlResult, reject, unsupported};
 use crate::syntax::ast::{Call, ExprKind, FrameBound, Literal, SortKey, Window, WindowSpec};
 use crate::syntax::is_listed;
-use crate::syntax::literals::MICROS_PER_DAY;
-use crate::types::is_instant;
 
 /// The functions that need a window.
 pub(super) const WINDOW_FUNCTIONS: &str =

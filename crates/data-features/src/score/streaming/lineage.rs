@@ -19,12 +19,12 @@ use datafusion::logical_expr::{
 use datafusion::physical_plan::collect;
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
-use sheaf_sql_planner::functions::min_max_total_order;
-use sheaf_sql_planner::physical;
-use sheaf_sql_planner::python::is_python_table;
-use sheaf_sql_planner::recursion::is_work_table;
-use sheaf_sql_planner::sql::bundles;
-use sheaf_sql_planner::traversal::{PlanTraversal, TreeTraversal};
+use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
+use sheaf_sql_functions::aggregates::min_max_total_order;
+use sheaf_sql_operators::python::is_python_table;
+use sheaf_sql_operators::recursion::is_work_table;
+use sheaf_sql_operators::rules;
+use sheaf_sql_planner::frontend::bundles;
 
 /// Prefix of the names of row number columns.
 const ROW_NUMBER_PREFIX: &str = "__sheaf_input_row_";
@@ -58,7 +58,7 @@ pub(super) fn run_traced<'a>(
         })?;
         let mut tracer = RowTracer { input: &bundled_input, name_count: 0 };
         let plan = plan.data.transform_up(|node| tracer.rewrite(node).map(Transformed::yes))?.data;
-        let physical_plan = physical::substitute_operators(session.state().create_physical_plan(&plan).await?)?;
+        let physical_plan = rules::substitute_operators(session.state().create_physical_plan(&plan).await?)?;
         let schema = physical_plan.schema();
         let output = concat_batches(&schema, &collect(physical_plan, session.task_ctx()).await?)?;
         let (row_number_columns, query_columns): (Vec<usize>, Vec<usize>) =

@@ -7,8 +7,8 @@ use datafusion::prelude::SessionContext;
 use sheaf_data_formats::convert::default_parse_options;
 use sheaf_errors::JobError;
 use sheaf_job_spec::Job;
-use sheaf_sql_planner::python::PythonQueryError;
-use sheaf_sql_planner::sql::{self, QueryShape};
+use sheaf_sql_operators::python::PythonQueryError;
+use sheaf_sql_planner::frontend::{self, QueryShape};
 
 use super::input_columns::{InputColumns, flatten_structs, sql_type, unflattened_table_columns};
 use super::lineage::run_traced;
@@ -51,7 +51,7 @@ impl WholeTable {
         .read(&rows)?;
         let traced = run_traced(session, query.plan, &input).await.map_err(|e| match PythonQueryError::find(&e) {
             Some(error) => FitError::from(error),
-            None => FitError::from(JobError::at(&path, sql::message(&e))),
+            None => FitError::from(JobError::at(&path, frontend::message(&e))),
         })?;
         let Some(positions) = traced.positions else {
             let message = format!(

@@ -12,8 +12,9 @@ use delta_kernel::{KernelResult, Snapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use sheaf_table_spec::table_change::ChangeOperation;
-use sheaf_table_spec::{SqlQuery, WriteMode, WriteOptions};
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_syntax::table_change::ChangeOperation;
+use sheaf_table_spec::{WriteMode, WriteOptions};
 
 use super::engine::KernelEngine;
 use super::layout::DeltaLayout;

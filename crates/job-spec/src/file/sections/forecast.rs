@@ -1,13 +1,13 @@
 //! Parser for the `forecast` section, and the defaults and restrictions that it implies for the other sections.
 
 use serde_json::{Value, json};
-use sheaf_learn::registry;
-use sheaf_model_spec::task::PredictionTask;
-use sheaf_table_spec::SqlDialect;
-use sheaf_table_spec::forecast::{
+use sheaf_forecast::{
     AbsentPeriods, EventSettings, ExampleSelection, ExampleSettings, ForecastMethod, MAX_HORIZON, MAX_SEASON, OpeningHours,
     SeriesCalendar, SeriesFrequency,
 };
+use sheaf_learn::registry;
+use sheaf_model_spec::task::PredictionTask;
+use sheaf_table_spec::SqlDialect;
 
 use super::columns_schema;
 use super::history::read_zone;

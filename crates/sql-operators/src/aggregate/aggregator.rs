@@ -1,0 +1,168 @@
+//! The aggregation of one partition within its memory.
+//!
+//! A full table is evicted as partial states. A partial aggregation emits them. A final one partitions them on disk, and
+//! then aggregates each partition in the same way, until only [large groups](super::large_group) remain.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion::common::Result;
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
+use datafusion::physical_plan::metrics::SpillMetrics;
+use sheaf_sql_core::blocking::run_blocking;
+use sheaf_sql_spill::spill_space::{Segment, SpillSpace};
+
+use super::large_group::{Batches, LargeGroups};
+use super::partitions::{Partitioner, SpilledPartition, read_batch};
+use super::spec::{AggregateSpec, InputRows};
+use super::splitting::slice_batch;
+use super::table::GroupTable;
+
+/// A table may reach this size even if the pool is exhausted, so that the aggregation makes progress.
+const MIN_TABLE_BYTES: usize = 1 << 20;
+/// The columns of a larger table could overflow their 32-bit offsets.
+const MAX_TABLE_BYTES: usize = 3 << 29;
+/// The number of rows after which a partial aggregation checks whether it reduces them.
+const PROBE_ROWS: usize = 100_000;
+/// The number of rows that bypass the table, for each row that it failed to reduce.
+const BYPASS_FACTOR: usize = 64;
+
+pub(super) struct Aggregator {
+    table: GroupTable,
+    is_partial: bool,
+    /// The number of further rows that become partial states without being grouped.
+    bypassed_rows: usize,
+    partitioner: Option<Partitioner>,
+    /// The number of times that the input has been partitioned.
+    level: u32,
+    space: SpillSpace,
+    reservation: MemoryReservation,
+    context: Arc<TaskContext>,
+}
+
+impl Aggregator {
+    pub(super) fn try_new(
+        spec: &Arc<AggregateSpec>,
+        is_partial: bool,
+        context: Arc<TaskContext>,
+        metrics: SpillMetrics,
+    ) -> Result<Self> {
+        let pool = context.memory_pool();
+        let limit = if let MemoryLimit::Finite(bytes) = pool.memory_limit() { bytes } else { usize::MAX };
+        let memory_bytes = (limit / 3).clamp(MIN_TABLE_BYTES, MAX_TABLE_BYTES);
+        Ok(Self {
+            table: GroupTable::try_new(spec)?,
+            is_partial,
+            bypassed_rows: 0,
+            partitioner: None,
+            level: 0,
+            space: SpillSpace { disk: Arc::clone(&context.runtime_env().disk_manager), metrics, memory_bytes },
+            reservation: MemoryConsumer::new("hash aggregation").with_can_spill(true).register(pool),
+            context,
+        })
+    }
+
+    /// Adds rows. A partial aggregation may return partial states.
+    pub(super) fn add(&mut self, rows: &InputRows) -> Result<Option<RecordBatch>> {
+        let evicted = self.group_or_evict(rows)?;
+        if self.is_partial {
+            return Ok(evicted);
+        }
+        if let Some(states) = evicted {
+            let mut partitioner = match self.partitioner.take() {
+                Some(partitioner) => partitioner,
+                None => Partitioner::try_new(&self.space, &states, rows.keys.len(), self.level)?,
+            };
+            partitioner.add(states)?;
+            self.partitioner = Some(partitioner);
+        }
+        Ok(None)
+    }
+
+    fn group_or_evict(&mut self, rows: &InputRows) -> Result<Option<RecordBatch>> {
+        if self.bypassed_rows > 0 {
+            self.bypassed_rows = self.bypassed_rows.saturating_sub(rows.row_count);
+            self.reservation.free();
+            return self.table.convert_to_states(rows).map(Some);
+        }
+        self.table.add(rows)?;
+
+        // Growing the table and emitting its groups both need as much memory again.
+        let bytes = self.table.memory_bytes();
+        let fits =
+            (bytes <= self.space.memory_bytes && self.reservation.try_resize(2 * bytes).is_ok()) || bytes <= MIN_TABLE_BYTES;
+        let row_count = self.table.row_count;
+        let is_futile = !self.table.spec.has_growing_states() && self.table.keys.group_count() > row_count / 5 * 4;
+        if fits && !(self.is_partial && is_futile && row_count >= PROBE_ROWS) {
+            return Ok(None);
+        }
+        if rows.has_states {
+            self.bypassed_rows = usize::MAX;
+        } else if is_futile {
+            self.bypassed_rows = BYPASS_FACTOR * row_count;
+        }
+        run_blocking(|| self.table.take_states()).map(Some)
+    }
+
+    /// Returns the remaining output, in batches of any size. Each step of the iterator may take long.
+    pub(super) fn finish(mut self) -> Batches {
+        let mut pending = Vec::new();
+        let mut is_first = true;
+        Box::new(std::iter::from_fn(move || {
+            let output = match std::mem::take(&mut is_first) {
+                true => self.finish_input(&mut pending),
+                false => self.aggregate_partition(&pending.pop()?, &mut pending),
+            };
+            // Only the output is still in memory.
+            Some(output.inspect(|batch| self.reservation.resize(self.reservation.size().min(batch.get_array_memory_size()))))
+        }))
+    }
+
+    /// Returns the output for the rows that were added, or adds them to `pending` and returns no rows.
+    fn finish_input(&mut self, pending: &mut Vec<SpilledPartition>) -> Result<RecordBatch> {
+        if self.is_partial {
+            return self.table.take_states();
+        }
+        if let Some(mut partitioner) = self.partitioner.take() {
+            partitioner.add(self.table.take_states()?)?;
+            pending.extend(partitioner.finish()?);
+        }
+        self.table.take_results()
+    }
+
+    fn aggregate_partition(&mut self, partition: &SpilledPartition, pending: &mut Vec<SpilledPartition>) -> Result<RecordBatch> {
+        self.reservation.free();
+        if !partition.has_several_hashes {
+            let reservation = MemoryConsumer::new("large group").register(self.context.memory_pool());
+            let deduplicate = |batches: &[Segment]| self.deduplicate(batches);
+            let groups = LargeGroups { spec: &self.table.spec, space: &self.space, reservation, deduplicate: &deduplicate };
+            return groups.evaluate(&partition.batches);
+        }
+        self.level = partition.level;
+        self.bypassed_rows = 0;
+        self.add_spilled(&partition.batches)?;
+        self.finish_input(pending)
+    }
+
+    fn add_spilled(&mut self, batches: &[Segment]) -> Result<()> {
+        for segment in batches {
+            for states in slice_batch(read_batch(segment)?, self.context.session_config().batch_size()) {
+                let rows = self.table.spec.read_states(&states);
+                self.add(&rows)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn deduplicate(&self, batches: &[Segment]) -> Result<Batches> {
+        let schema = read_batch(&batches[0])?.schema();
+        let spec = Arc::new(AggregateSpec::try_new(schema.fields(), &[], &schema)?);
+        let mut distinct =
+            Self::try_new(&spec, /* is_partial */ false, Arc::clone(&self.context), self.space.metrics.clone())?;
+        // A second consumer would halve the share of the pool.
+        distinct.reservation = self.reservation.new_empty();
+        distinct.add_spilled(batches)?;
+        Ok(distinct.finish())
+    }
+}

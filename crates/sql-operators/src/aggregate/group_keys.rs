@@ -1,0 +1,145 @@
+//! Group keys: assigns consecutive indices to the distinct rows of some columns.
+//!
+//! Strings are slow to hash and compare. Within a batch, rows with identical string views are equal, which covers short
+//! strings and the entries of a Parquet dictionary. Only the first of such rows is looked up in the table.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, UInt32Array};
+use arrow::buffer::ScalarBuffer;
+use arrow::compute::{cast, take_arrays};
+use arrow::datatypes::{DataType, Fields, Schema};
+use datafusion::common::Result;
+use datafusion::logical_expr::EmitTo;
+use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
+use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use sheaf_sql_functions::values::byte_views::{replace_nulls, to_views};
+use sheaf_sql_functions::values::column_words::{fits_word, to_words};
+
+use super::integer_keys::IntegerKeys;
+
+/// The number of batches that are looked up directly after one with few repeated rows.
+const DIRECT_BATCHES: usize = 32;
+/// Arbitrary odd factors of a multilinear hash.
+const HASH_FACTORS: [u64; 5] =
+    [0x9e37_79b9_7f4a_7c15, 0xff51_afd7_ed55_8ccd, 0xc4ce_b9fe_1a85_ec53, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb];
+
+pub(crate) struct GroupKeys {
+    fields: Fields,
+    table: KeyTable,
+}
+
+enum KeyTable {
+    /// No columns, so that all rows form one group.
+    Global,
+    Integers(IntegerKeys),
+    General {
+        values: Box<dyn GroupValues>,
+        direct_batches: usize,
+    },
+}
+
+impl GroupKeys {
+    pub(crate) fn try_new(fields: Fields) -> Result<Self> {
+        let table = match IntegerKeys::try_new(&fields) {
+            Some(keys) => KeyTable::Integers(keys),
+            None if fields.is_empty() => KeyTable::Global,
+            None => {
+                let values = new_group_values(Arc::new(Schema::new(fields.clone())), &GroupOrdering::None)?;
+                KeyTable::General { values, direct_batches: 0 }
+            }
+        };
+        Ok(Self { fields, table })
+    }
+
+    /// Returns the group index of each row. A string column may be given as views.
+    pub(crate) fn intern(&mut self, columns: &[ArrayRef], row_count: usize) -> Result<Vec<usize>> {
+        let mut groups = Vec::new();
+        match &mut self.table {
+            KeyTable::Global => groups.resize(row_count, 0),
+            KeyTable::Integers(keys) => groups = keys.intern(&cast_columns(columns, &self.fields)?),
+            KeyTable::General { values, direct_batches } => {
+                if *direct_batches == 0
+                    && let Some(words) = columns.iter().map(to_wide_words).collect::<Option<Vec<_>>>()
+                {
+                    let mut codes = vec![0; row_count];
+                    let mut first_rows = Vec::new();
+                    for pair in words.chunks(2) {
+                        first_rows = refine_codes(&mut codes, &pair[0], &pair[pair.len() - 1]);
+                    }
+                    *direct_batches = if first_rows.len() > row_count / 4 { DIRECT_BATCHES } else { 0 };
+                    let distinct = take_arrays(columns, &UInt32Array::from(first_rows), None)?;
+                    values.intern(&cast_columns(&distinct, &self.fields)?, &mut groups)?;
+                    codes.iter_mut().for_each(|code| *code = groups[*code]);
+                    return Ok(codes);
+                }
+                *direct_batches = direct_batches.saturating_sub(1);
+                values.intern(&cast_columns(columns, &self.fields)?, &mut groups)?;
+            }
+        }
+        Ok(groups)
+    }
+
+    pub(crate) fn group_count(&self) -> usize {
+        match &self.table {
+            KeyTable::Global => 1,
+            KeyTable::Integers(keys) => keys.group_count,
+            KeyTable::General { values, .. } => values.len(),
+        }
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        match &self.table {
+            KeyTable::Global => 0,
+            KeyTable::Integers(keys) => keys.memory_bytes(),
+            KeyTable::General { values, .. } => values.size(),
+        }
+    }
+
+    /// Returns the key of each group. There must be at least one.
+    pub(super) fn into_columns(self) -> Result<Vec<ArrayRef>> {
+        match self.table {
+            KeyTable::Global => Ok(Vec::new()),
+            KeyTable::Integers(keys) => keys.to_columns(&self.fields),
+            KeyTable::General { mut values, .. } => cast_columns(&values.emit(EmitTo::All)?, &self.fields),
+        }
+    }
+}
+
+/// Gives columns their planned types.
+pub(super) fn cast_columns(columns: &[ArrayRef], fields: &Fields) -> Result<Vec<ArrayRef>> {
+    columns.iter().zip(fields.iter()).map(|(column, field)| Ok(cast(column, field.data_type())?)).collect()
+}
+
+/// Returns words such that rows with equal words are equal, or `None` if the type has no such words.
+fn to_wide_words(column: &ArrayRef) -> Option<ScalarBuffer<u128>> {
+    let words = match column.data_type() {
+        DataType::Utf8 => to_views(column.as_string()),
+        DataType::Utf8View => column.as_string_view().views().clone(),
+        data_type if fits_word(data_type) => to_words(column).iter().copied().map(u128::from).collect(),
+        _ => return None,
+    };
+    Some(replace_nulls(words, column, u128::MAX))
+}
+
+/// Assigns new codes, which rows share only if they agree in their old code and in two columns. Equal rows nearly always share
+/// theirs. Returns the first row of each code.
+fn refine_codes(codes: &mut [usize], left: &[u128], right: &[u128]) -> Vec<u32> {
+    let mut slots = vec![u32::MAX; 2 * codes.len().next_power_of_two()];
+    let shift = 64 - slots.len().trailing_zeros();
+    let mut keys: Vec<(u128, u128, usize)> = Vec::new();
+    let mut first_rows = Vec::new();
+    for (row, (code, (&left, &right))) in codes.iter_mut().zip(left.iter().zip(right)).enumerate() {
+        let words = [left as u64, (left >> 64) as u64, right as u64, (right >> 64) as u64, *code as u64];
+        let hash = (0..words.len()).fold(0_u64, |hash, index| hash.wrapping_add(words[index].wrapping_mul(HASH_FACTORS[index])));
+        // Similar strings would otherwise collide in whole families.
+        let slot = &mut slots[((hash ^ (hash >> 32)).wrapping_mul(HASH_FACTORS[0]) >> shift) as usize];
+        if keys.get(*slot as usize) != Some(&(left, right, *code)) {
+            *slot = keys.len() as u32;
+            keys.push((left, right, *code));
+            first_rows.push(row as u32);
+        }
+        *code = *slot as usize;
+    }
+    first_rows
+}

@@ -1,0 +1,273 @@
+//! Hash aggregation that keeps the memory limit for any function, even if one group has most of the rows.
+//!
+//! DataFusion's operator needs the whole state of a group in memory, and cannot spill without GROUP BY. This one replaces
+//! it when a task starts, and has the same partial states. [`aggregator`] describes how it spills.
+
+mod aggregator;
+mod collector;
+mod decimal_arithmetic;
+mod dense_keys;
+pub(crate) mod group_keys;
+mod integer_keys;
+mod large_group;
+mod partitions;
+mod quantiles;
+mod spec;
+mod splitting;
+mod string_views;
+mod table;
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, new_null_array};
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::common::cast::as_boolean_array;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr_common::utils::evaluate_expressions_to_arrays;
+use datafusion::physical_plan::aggregates::{
+    AggregateExec, AggregateInputMode, AggregateOutputMode, PhysicalGroupBy, aggregate_expressions, evaluate_group_by,
+};
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::filter::batch_filter;
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet, SpillMetrics, Time};
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, InputOrderMode, PlanProperties};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use sheaf_sql_core::blocking::run_blocking;
+use sheaf_sql_core::plan_rewriting::column_index;
+use sheaf_sql_core::unary;
+
+use aggregator::Aggregator;
+use decimal_arithmetic::substitute_decimal_arithmetic;
+use spec::{AggregateSpec, CallInput, CallSpec, InputRows, StateGrowth};
+use splitting::slice_batch;
+use string_views::{read_as_views, uses_column};
+
+/// The most columns that are read as string views. Each one rebuilds the scan.
+const MAX_VIEW_COLUMNS: usize = 16;
+
+/// Returns a replacement for an aggregation, unless DataFusion's operator needs little memory for it.
+pub(crate) fn substitute_aggregate(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Some(original) = node.downcast_ref::<AggregateExec>() else {
+        return Ok(None);
+    };
+    let key_count = original.group_expr().num_group_exprs();
+    let spec = AggregateSpec::try_new(&node.schema().fields()[..key_count], original.aggr_expr(), &original.input_schema())?;
+    let is_replaced = match original.input_order_mode() {
+        InputOrderMode::Linear => spec.is_grouped() || spec.has_growing_states(),
+        _ => spec.calls.iter().any(|call| call.growth.is_reducible()),
+    };
+    if !is_replaced {
+        return Ok(None);
+    }
+
+    let mut without_input = original.clone();
+    without_input.input = Arc::new(EmptyExec::new(original.input().schema()));
+    let mut equivalences = node.properties().equivalence_properties().clone();
+    equivalences.clear_orderings();
+    let mut replacement = HashAggregateExec {
+        input: Arc::clone(original.input()),
+        original: without_input,
+        spec: Arc::new(spec),
+        arguments: aggregate_expressions(original.aggr_expr(), original.mode(), key_count)?,
+        properties: Arc::new(PlanProperties::clone(node.properties()).with_eq_properties(equivalences)),
+        metrics: ExecutionPlanMetricsSet::new(),
+    };
+    replacement.speed_up_decimals()?;
+    for index in replacement.find_view_columns() {
+        replacement.input = read_as_views(&replacement.input, index)?.unwrap_or(replacement.input);
+    }
+    Ok(Some(match node.properties().output_ordering() {
+        Some(ordering) => Arc::new(SortExec::new(ordering.clone(), Arc::new(replacement)).with_preserve_partitioning(true)),
+        None => Arc::new(replacement),
+    }))
+}
+
+#[derive(Debug, Clone)]
+struct HashAggregateExec {
+    input: Arc<dyn ExecutionPlan>,
+    /// The replaced operator, without its input, which may hold the build side of a join.
+    original: AggregateExec,
+    spec: Arc<AggregateSpec>,
+    /// The arguments or the state columns of each call.
+    arguments: Vec<Vec<Arc<dyn PhysicalExpr>>>,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl HashAggregateExec {
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
+        Ok(Self { input, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() })
+    }
+
+    fn speed_up_decimals(&mut self) -> Result<()> {
+        for argument in self.arguments.iter_mut().flatten() {
+            *argument = substitute_decimal_arithmetic(argument, &self.input.schema())?;
+        }
+        // The common subexpressions of the arguments are in a projection.
+        if let Some(projection) = self.input.downcast_ref::<ProjectionExec>() {
+            let mut outputs = projection.expr().to_vec();
+            for output in &mut outputs {
+                output.expr = substitute_decimal_arithmetic(&output.expr, &projection.input().schema())?;
+            }
+            self.input = Arc::new(ProjectionExec::try_new(outputs, Arc::clone(projection.input()))?);
+        }
+        Ok(())
+    }
+
+    /// Returns the string columns of the input that are only used as keys or as DISTINCT values.
+    fn find_view_columns(&self) -> Vec<usize> {
+        let mut interned = self.original.group_expr().input_exprs();
+        let mut others: Vec<_> = self.original.filter_expr().iter().flatten().cloned().collect();
+        for (call, arguments) in self.spec.calls.iter().zip(&self.arguments) {
+            let is_distinct = matches!(&call.growth, StateGrowth::Values(call) if call.is_distinct);
+            let uses = if is_distinct { &mut interned } else { &mut others };
+            uses.extend_from_slice(arguments);
+        }
+        others.extend(interned.iter().filter(|expr| column_index(expr).is_none()).cloned());
+        let schema = self.input.schema();
+        let strings =
+            interned.iter().filter_map(column_index).filter(|index| *schema.field(*index).data_type() == DataType::Utf8);
+        strings.take(MAX_VIEW_COLUMNS).filter(|index| !others.iter().any(|expr| uses_column(expr, *index))).collect()
+    }
+
+    /// Adds a batch to every grouping set, and returns the partial states that were evicted.
+    fn add_batch(&self, aggregator: &mut Aggregator, batch: &RecordBatch) -> Result<Vec<RecordBatch>> {
+        let has_states = self.original.mode().input_mode() == AggregateInputMode::Partial;
+        let mut rows = InputRows { keys: Vec::new(), calls: Vec::new(), row_count: batch.num_rows(), has_states };
+        for (arguments, condition) in self.arguments.iter().zip(self.original.filter_expr()) {
+            let mut selected = None;
+            let mut filter = None;
+            match condition.as_ref().filter(|_| !has_states) {
+                // As in DataFusion, the arguments of rejected rows cannot fail if there is no GROUP BY.
+                Some(condition) if !self.spec.is_grouped() => selected = Some(batch_filter(batch, condition)?),
+                Some(condition) => {
+                    filter = Some(as_boolean_array(&condition.evaluate(batch)?.into_array(batch.num_rows())?)?.clone())
+                }
+                None => {}
+            }
+            rows.calls.push(CallInput {
+                columns: evaluate_expressions_to_arrays(arguments, selected.as_ref().unwrap_or(batch))?,
+                filter,
+            });
+        }
+
+        let key_sets =
+            if self.spec.is_grouped() { evaluate_group_by(self.original.group_expr(), batch)? } else { vec![Vec::new()] };
+        let mut evicted = Vec::new();
+        for keys in key_sets {
+            rows.keys = keys;
+            evicted.extend(aggregator.add(&rows)?);
+        }
+        Ok(evicted)
+    }
+
+    /// Creates the groups that exist even without rows: those of the empty grouping sets, or the only one without GROUP BY.
+    fn add_empty_groups(&self, aggregator: &mut Aggregator) -> Result<Vec<RecordBatch>> {
+        let grouping = self.original.group_expr();
+        let mut key_sets = if self.spec.is_grouped() { Vec::new() } else { vec![Vec::new()] };
+        if grouping.has_grouping_set() {
+            let nulls = grouping.null_expr();
+            let null_keys = PhysicalGroupBy::new(
+                nulls.to_vec(),
+                nulls.to_vec(),
+                grouping.groups().to_vec(),
+                /* has_grouping_set */ true,
+            );
+            let one_row = RecordBatch::try_from_iter([("row", new_null_array(&DataType::Boolean, 1))])?;
+            let sets = evaluate_group_by(&null_keys, &one_row)?.into_iter().zip(grouping.groups());
+            key_sets.extend(sets.filter(|(_, is_omitted)| !is_omitted.contains(&false)).map(|(keys, _)| keys));
+        }
+        let mut evicted = Vec::new();
+        for keys in key_sets {
+            let calls = self.spec.calls.iter().map(CallSpec::create_rejected_row).collect();
+            evicted.extend(aggregator.add(&InputRows { keys, calls, row_count: 1, has_states: false })?);
+        }
+        Ok(evicted)
+    }
+
+    /// Returns the output of a partition, in batches of any size.
+    fn aggregate(
+        self,
+        partition: usize,
+        context: Arc<TaskContext>,
+        time: Time,
+    ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+        let is_partial = self.original.mode().output_mode() == AggregateOutputMode::Partial;
+        let spills = SpillMetrics::new(&self.metrics, partition);
+        let mut aggregator = Some(Aggregator::try_new(&self.spec, is_partial, Arc::clone(&context), spills)?);
+        let input = self.input.execute(partition, Arc::clone(&context))?;
+        let mut has_rows = false;
+
+        // `None` marks the end of the input.
+        let step = move |batch: Option<Result<RecordBatch>>| -> Result<BoxStream<'static, Result<RecordBatch>>> {
+            let _timer = time.timer();
+            let Some(mut running) = aggregator.take() else { return Ok(stream::empty().boxed()) };
+            let mut evicted = Vec::new();
+            if let Some(batch) = batch {
+                // Memory is checked after each slice. A batch of partial states can hold many values per row.
+                for slice in slice_batch(batch?, context.session_config().batch_size()) {
+                    has_rows = true;
+                    evicted.extend(self.add_batch(&mut running, &slice)?);
+                }
+                aggregator = Some(running);
+                return Ok(stream::iter(evicted.into_iter().map(Ok)).boxed());
+            }
+            if !has_rows {
+                evicted = self.add_empty_groups(&mut running)?;
+            }
+            let mut output = evicted.into_iter().map(Ok).chain(running.finish());
+            let output_time = time.clone();
+            let next = move || {
+                let _timer = output_time.timer();
+                run_blocking(|| output.next())
+            };
+            Ok(stream::iter(std::iter::from_fn(next)).boxed())
+        };
+        Ok(input.map(Some).chain(stream::iter([None])).map(step).try_flatten().boxed())
+    }
+}
+
+impl DisplayAs for HashAggregateExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys: Vec<&str> = self.spec.keys.iter().map(|key| key.name().as_str()).collect();
+        write!(f, "HashAggregateExec: mode={:?}, gby=[{}], ", self.original.mode(), keys.join(", "))?;
+        let views = self.input.schema().fields().iter().filter(|field| *field.data_type() == DataType::Utf8View).count();
+        if views > 0 {
+            write!(f, "string_views={views}, ")?;
+        }
+        let calls: Vec<&str> = self.spec.calls.iter().map(|call| call.function.name()).collect();
+        write!(f, "aggr=[{}]", calls.join(", "))
+    }
+}
+
+impl ExecutionPlan for HashAggregateExec {
+    unary!();
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let batch_rows = context.session_config().batch_size();
+        let metrics = BaselineMetrics::new(&self.metrics, partition);
+        let schema = self.schema();
+        let slices =
+            self.clone().aggregate(partition, context, metrics.elapsed_compute().clone())?.map(move |batch| -> Result<_> {
+                let batch = RecordBatch::try_new(Arc::clone(&schema), batch?.columns().to_vec())?;
+                metrics.record_output(batch.num_rows());
+                Ok(stream::iter(slice_batch(batch, batch_rows).map(Result::<RecordBatch>::Ok)))
+            });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), slices.try_flatten())))
+    }
+}

@@ -1,0 +1,6 @@
+//! Expressions with an evaluation of their own: model calls, short-circuits and timestamp arithmetic.
+
+pub mod model_source;
+pub mod models;
+pub mod short_circuit;
+pub(crate) mod timestamp_arithmetic;

@@ -1,0 +1,14 @@
+//! Physical operators and table scans: the code of the SQL engine that runs once per row or batch.
+
+mod aggregate;
+pub mod expressions;
+mod joins;
+pub mod python;
+pub mod recursion;
+pub mod result_types;
+pub mod rules;
+pub mod scan;
+mod sort;
+pub mod top_rows;
+pub mod window;
+pub mod workarounds;

@@ -1,0 +1,156 @@
+//! Scalar Python UDFs.
+//!
+//! A function receives the batches of its operator, whose boundaries depend on the cluster. Its result for a row must
+//! therefore depend only on that row, which the runner probes. It is nevertheless declared volatile, because that stops
+//! DataFusion from folding it into a constant, using it for pruning, or copying it into a filter.
+
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, RecordBatch, new_empty_array};
+use arrow::compute::concat_batches;
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DataFusionError, Result, plan_err};
+use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use sheaf_data_formats::columns::batches::cast_strict;
+use sheaf_data_formats::types;
+use sheaf_errors::UserCodeError;
+use sheaf_model_spec::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
+use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_table_spec::python::PythonCall;
+
+use super::errors::to_query_error;
+use super::{ArrowCall, call_arrow, output_schema};
+
+/// The serialized form of a [`PythonFunc`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PythonFuncSpec {
+    /// The name by which SQL calls the function.
+    pub name: String,
+    /// The code and its declared result.
+    pub function: PythonCall,
+    /// The namespace and the store of the code.
+    pub scope: UserCodeScope,
+}
+
+/// A SQL function that calls Python.
+#[derive(Debug)]
+pub struct PythonFunc {
+    spec: PythonFuncSpec,
+    /// The schema of the result, which has one column.
+    output: SchemaRef,
+    runner: UserCodeRunner,
+}
+
+impl PythonFunc {
+    /// Creates the function. Without a host, it can be planned but not called.
+    pub fn try_new(spec: PythonFuncSpec, host: Option<Arc<dyn UserCodeHost>>) -> Result<Self> {
+        let output = output_schema(&spec.function).map_err(DataFusionError::Plan)?;
+        if output.fields().len() != 1 {
+            return plan_err!("a SQL function returns one value; use a Python table for several columns");
+        }
+        let runner = UserCodeRunner { host, scope: Arc::new(spec.scope.clone()) };
+        Ok(Self { spec, output, runner })
+    }
+
+    /// Returns the serialized form.
+    pub fn spec(&self) -> &PythonFuncSpec {
+        &self.spec
+    }
+}
+
+impl PartialEq for PythonFunc {
+    fn eq(&self, other: &Self) -> bool {
+        self.spec == other.spec
+    }
+}
+
+impl Eq for PythonFunc {}
+
+impl Hash for PythonFunc {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.spec.name.hash(state);
+    }
+}
+
+impl ScalarUDFImpl for PythonFunc {
+    fn name(&self) -> &str {
+        &self.spec.name
+    }
+
+    fn signature(&self) -> &Signature {
+        static SIGNATURE: LazyLock<Signature> = LazyLock::new(|| Signature::variadic_any(Volatility::Volatile));
+        &SIGNATURE
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(self.output.field(0).data_type().clone())
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let (rows, function) = (args.number_rows, &self.spec.function);
+        if rows == 0 {
+            return Ok(ColumnarValue::Array(new_empty_array(self.output.field(0).data_type())));
+        }
+        let mut columns = Vec::with_capacity(args.args.len());
+        for (index, value) in args.args.into_iter().enumerate() {
+            let array = value.into_array(rows)?;
+            // Only some sessions use string views, and the function must see the same types in all of them.
+            let data_type = types::source_type(array.data_type()).unwrap_or_else(|| array.data_type().clone());
+            columns.push((format!("argument_{}", index + 1), cast_strict(&array, &data_type)?));
+        }
+        let input = RecordBatch::try_from_iter(columns)?;
+        let arguments = json!({"call": function.call, "arguments": function.arguments, "exact": true});
+        let call = ArrowCall {
+            environment: &function.environment,
+            handler: "functions.map_rows",
+            label: &function.call,
+            arguments: &arguments,
+            bundles: function.files.as_slice(),
+            input: &input,
+            output: Arc::clone(&self.output),
+            is_memoized: false,
+        };
+        let batch_rows = function.batch_size.map_or(rows, |limit| limit.max(1) as usize);
+        let mut results = Vec::new();
+        for start in (0..rows).step_by(batch_rows) {
+            let batch = input.slice(start, batch_rows.min(rows - start));
+            results.push(call_arrow(&self.runner, ArrowCall { input: &batch, ..call.clone() }).map_err(to_query_error)?);
+        }
+        let result = concat_batches(&self.output, &results)?;
+        if result.num_rows() != rows {
+            let message = format!("`{}` returned {} values for {rows} rows", function.call, result.num_rows());
+            return Err(to_query_error(UserCodeError::Failed(message)));
+        }
+        Ok(ColumnarValue::Array(Arc::clone(result.column(0))))
+    }
+}
+
+/// Returns whether the root of an expression is a call of a Python function.
+pub fn is_python_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.func.inner().is::<PythonFunc>())
+}
+
+/// Rewrites `CASE WHEN …` as `CASE true WHEN …` if it calls Python.
+///
+/// DataFusion turns the first form into AND and OR if its result is a boolean, and then evaluates a branch for rows
+/// that the condition excludes. It also evaluates the conditions with nulls while planning, to derive nullability.
+pub fn keep_case_lazy(expr: Expr) -> Result<Transformed<Expr>> {
+    let calls_python = |expr: &Expr| expr.exists(|node| Ok(is_python_call(node)));
+    if !calls_python(&expr)? {
+        return Ok(Transformed::no(expr));
+    }
+    expr.transform_up(|node| {
+        let has_call = calls_python(&node)?;
+        Ok(match node {
+            Expr::Case(mut case) if has_call && case.expr.is_none() => {
+                case.expr = Some(Box::new(lit(true)));
+                Transformed::yes(Expr::Case(case))
+            }
+            other => Transformed::no(other),
+        })
+    })
+}

@@ -1,0 +1,27 @@
+//! Keeps a filter from merging the batches that a join or a window has cut to a size in bytes.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+
+use crate::joins::asof::AsofExec;
+use crate::joins::join_strings::StringLayoutExec;
+use crate::window::SlidingExec;
+
+/// Returns a filter that passes each batch on by itself, if its rows can be copies of one large value.
+pub(super) fn keep_filter_batches(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(None) };
+    let mut source = filter.input();
+    while source.is::<ProjectionExec>() || source.is::<FilterExec>() {
+        source = source.children()[0];
+    }
+    let copies_values = source.is::<AsofExec>() || source.is::<StringLayoutExec>() || source.is::<SlidingExec>();
+    if !copies_values || node.schema().fields().iter().all(|field| field.data_type().is_primitive()) {
+        return Ok(None);
+    }
+    // A filter neither merges nor splits a batch of more than half its batch size.
+    Ok(Some(Arc::new(filter.with_batch_size(1)?)))
+}

@@ -1,0 +1,191 @@
+//! Extracts predicates for partition pruning from the syntax of a query, before any file is opened.
+//!
+//! Each predicate becomes a *probe*: a small query over a table with one row of partition values per file, which
+//! returns the files that may match. The analysis is conservative: a construct that it does not recognize disables
+//! pruning.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, JoinConstraint, JoinOperator, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor,
+    TableWithJoins, VisitorMut,
+};
+use sheaf_data_formats::types::ColumnSpec;
+use sheaf_sql_spark::syntax::is_same_name;
+use sheaf_sql_spark::syntax::outline::QueryOutline;
+use sheaf_sql_syntax::SqlQuery;
+use sheaf_table_spec::SqlDialect;
+
+use super::{SqlView, parse, validation};
+use crate::parser::walk::walk;
+use crate::workarounds::asof_syntax::is_asof;
+
+/// The name of the file index column that a probe query selects. The slashes make a collision with a real column
+/// unlikely.
+pub(crate) const FILE_INDEX_COLUMN: &str = "number/of/file";
+
+/// One reference to a table in a FROM clause.
+pub(crate) struct TableMention {
+    /// One probe query per predicate on this reference. Each selects [`FILE_INDEX_COLUMN`] from the rows that satisfy
+    /// its predicate.
+    pub(crate) probes: Vec<SqlQuery>,
+}
+
+/// Returns every reference to `table` in a query and its views, with the predicates on `columns`.
+///
+/// Returns `None` unless each reference is filtered directly by a WHERE clause and lists the columns that it selects.
+/// `*` is allowed only with `has_fixed_schema`, because otherwise it depends on the columns of all files.
+pub(crate) fn find_table_mentions(
+    table: &str,
+    columns: &[ColumnSpec],
+    has_fixed_schema: bool,
+    views: &[SqlView],
+    sql: &SqlQuery,
+) -> Option<Vec<TableMention>> {
+    if views.iter().any(|view| view.name == table) {
+        return None;
+    }
+    let mut finder = MentionFinder { table, columns, has_fixed_schema, reference_count: 0, mentions: Vec::new() };
+    for sql in views.iter().map(|view| &view.sql).chain([sql]) {
+        match sql.spark_text() {
+            Some(spark_sql) => finder.visit_spark_query(spark_sql)?,
+            None => walk(&mut parse::parse(sql.text(), "").ok()?, &mut finder).continue_value()?,
+        }
+    }
+    // Pruning is safe only if every reference to the table was recognized as filtered.
+    (finder.reference_count > 0 && finder.reference_count == finder.mentions.len()).then_some(finder.mentions)
+}
+
+/// A visitor that counts the references to a table, and collects those that a WHERE clause filters directly.
+struct MentionFinder<'l> {
+    table: &'l str,
+    columns: &'l [ColumnSpec],
+    has_fixed_schema: bool,
+    /// The number of references to the table anywhere in the SQL.
+    reference_count: usize,
+    mentions: Vec<TableMention>,
+}
+
+impl MentionFinder<'_> {
+    /// Collects the references of a query in Spark's dialect. Its probes are in that dialect too.
+    fn visit_spark_query(&mut self, sql: &str) -> Option<()> {
+        let (outline, table) = (QueryOutline::parse(sql)?, self.table);
+        if outline.cte_names.iter().any(|name| is_same_name(name, table)) {
+            return None;
+        }
+        self.reference_count += outline.table_names.iter().filter(|name| is_same_name(name, table)).count();
+        // The planner rejects such a query.
+        if self.reference_count as u64 > validation::MAX_TABLE_REFERENCES {
+            return None;
+        }
+        let columns: Vec<String> = self.columns.iter().map(|column| column.name.to_lowercase()).collect();
+        for filter in outline.filters.iter().filter(|filter| self.has_fixed_schema || !filter.has_wildcard) {
+            for (_, alias) in filter.tables.iter().filter(|(name, _)| is_same_name(name, table)) {
+                let from = format!("{} AS {}", SqlDialect::Spark.quote(table), SqlDialect::Spark.quote(alias));
+                let to_probe = |predicate: &str| {
+                    let lower_case = predicate.to_lowercase();
+                    let names_column = columns.iter().any(|column| lower_case.contains(column.as_str()));
+                    names_column.then(|| {
+                        SqlQuery::new(
+                            SqlDialect::Spark,
+                            format!("SELECT CAST(`{FILE_INDEX_COLUMN}` AS BIGINT) FROM {from} WHERE {predicate}"),
+                        )
+                    })
+                };
+                let probes = filter
+                    .predicates
+                    .iter()
+                    .filter_map(|(hint, span)| Some(to_probe(&sql[span.clone()])?.enclose(hint, "")))
+                    .collect();
+                self.mentions.push(TableMention { probes });
+            }
+        }
+        Some(())
+    }
+
+    fn is_table(&self, name: &ObjectName) -> bool {
+        name.0.last().and_then(|part| part.as_ident()).is_some_and(|ident| ident.value == self.table)
+    }
+
+    /// Returns the probe query for a predicate, or `None` if it has a subquery or names none of the columns.
+    fn probe(&self, table: &TableFactor, predicate: &Expr) -> Option<SqlQuery> {
+        let predicate_sql = predicate.to_string();
+        let names_column = self.columns.iter().any(|column| predicate_sql.contains(&column.name));
+        if !names_column || walk(&mut predicate.clone(), &mut SubqueryDetector).is_break() {
+            return None;
+        }
+        let probe = format!("SELECT \"{FILE_INDEX_COLUMN}\" FROM {table} WHERE {predicate_sql}");
+        // Not every expression survives printing and parsing, so check the round trip.
+        let Statement::Query(query) = parse::parse(&probe, "").ok()? else { return None };
+        matches!(query.body.as_ref(), SetExpr::Select(reparsed) if reparsed.selection.as_ref() == Some(predicate))
+            .then(|| SqlQuery::plain(probe))
+    }
+}
+
+impl VisitorMut for MentionFinder<'_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        let is_shadowed = query.with.iter().flat_map(|with| &with.cte_tables).any(|cte| cte.alias.name.value == self.table);
+        if is_shadowed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
+        self.reference_count += usize::from(self.is_table(name));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        let is_named = |item: &SelectItem| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. });
+        let names_columns = self.has_fixed_schema || (!select.projection.is_empty() && select.projection.iter().all(is_named));
+        let Some(predicate) = select.selection.as_ref().filter(|_| names_columns) else { return ControlFlow::Continue(()) };
+        for table in select.from.iter().flat_map(directly_filtered_tables) {
+            if let TableFactor::Table { name, alias, args: None, sample: None, .. } = table
+                && self.is_table(name)
+                && alias.as_ref().is_none_or(|alias| alias.columns.is_empty())
+            {
+                let probes = conjuncts(predicate).into_iter().filter_map(|conjunct| self.probe(table, conjunct)).collect();
+                self.mentions.push(TableMention { probes });
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// A visitor that stops at the first subquery.
+struct SubqueryDetector;
+
+impl VisitorMut for SubqueryDetector {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+        ControlFlow::Break(())
+    }
+}
+
+/// Returns the tables whose rows reach the WHERE clause unchanged: no join pads them with nulls or merges their
+/// columns.
+fn directly_filtered_tables(from: &TableWithJoins) -> Vec<&TableFactor> {
+    let mut tables = vec![&from.relation];
+    for join in &from.joins {
+        match &join.join_operator {
+            // Without some right rows, an ASOF join would find other partners.
+            JoinOperator::Join(JoinConstraint::On(_)) | JoinOperator::Inner(JoinConstraint::On(_))
+                if is_asof(&join.join_operator) => {}
+            JoinOperator::CrossJoin(_) if matches!(join.relation, TableFactor::UNNEST { .. }) => {}
+            JoinOperator::Join(JoinConstraint::On(_)) | JoinOperator::Inner(JoinConstraint::On(_)) => tables.push(&join.relation),
+            JoinOperator::Left(JoinConstraint::On(_)) | JoinOperator::LeftOuter(JoinConstraint::On(_)) => {}
+            _ => return Vec::new(),
+        }
+    }
+    tables
+}
+
+/// Splits a predicate at its top-level ANDs.
+fn conjuncts(predicate: &Expr) -> Vec<&Expr> {
+    match predicate {
+        Expr::BinaryOp { left, op: BinaryOperator::And, right } => [conjuncts(left), conjuncts(right)].concat(),
+        Expr::Nested(inner) => conjuncts(inner),
+        other => vec![other],
+    }
+}

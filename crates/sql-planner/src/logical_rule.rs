@@ -1,8 +1,0 @@
-//! The shared handle of a logical optimizer rule, which guards and workarounds wrap.
-
-use std::sync::Arc;
-
-use datafusion::optimizer::OptimizerRule;
-
-/// A shared logical optimizer rule.
-pub(crate) type Rule = Arc<dyn OptimizerRule + Send + Sync>;

@@ -1,0 +1,7 @@
+//! Tests of functions, operators and scans that need a whole session.
+
+mod deadline;
+mod function_catalog;
+mod functions;
+mod scans;
+mod windows;
