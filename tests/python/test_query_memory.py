@@ -131,6 +131,20 @@ class FewerTasks(LoggedCase):
         self.assertIn("one task per worker at a time", log)
 
 
+class ValuesThatResembleErrors(LoggedCase):
+    def test_a_cell_gives_a_cast_error_whatever_it_contains(self):
+        for value in ["Resources exhausted", "input changed: x", "failed to fetch shuffle data: x"]:
+            self.table("cells", m=["1", value])
+            for workers in (1, 2):
+                with self.subTest(value=value, workers=workers):
+                    query = ["SELECT sum(CAST(m AS INT)) FROM t", "--table=t=cells.parquet", f"--workers={workers}"]
+                    options = {"cwd": self.folder, "env": os.environ | {"SHEAF_LOG": "info"}, "timeout": self.timeout}
+                    done = subprocess.run([PROGRAM, "sql", *query], capture_output=True, text=True, check=False, **options)
+                    self.assertNotEqual(done.returncode, 0)
+                    self.assertRegex(done.stderr, f"(?m)^error.*query: Cannot cast string '{value}' to value of Int32")
+                    self.assertNotRegex(done.stderr, "out of memory|is run again|is restarted|worker excluded")
+
+
 class RemoteBlocks(LoggedCase):
     @contextlib.contextmanager
     def process(self, name, line, **env):

@@ -22,7 +22,7 @@ use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::{JobParam, TableSpec};
 use tokio::sync::watch;
 
-pub use self::errors::{INPUT_CHANGED_PREFIX, to_data_error};
+pub use self::errors::{find_changed_input, find_footer_failure, to_data_error};
 
 /// The key, in the metadata of a result's schema, of a text that a terminal shows instead of a table.
 pub const DISPLAY_TEXT_KEY: &str = "sheaf.display_text";

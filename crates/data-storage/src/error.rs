@@ -11,6 +11,11 @@ use sheaf_errors::{ErrorCode, ExecutionError, ExecutionErrorKind, JobError, User
 #[error("{0}")]
 pub struct FenceError(pub String);
 
+/// The reason why a local path was refused.
+#[derive(Debug, thiserror::Error)]
+#[error("outside the allowed folders")]
+pub struct OutsideSandbox;
+
 /// The last failure of a request that was repeated until its deadline.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

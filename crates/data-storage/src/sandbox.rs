@@ -80,7 +80,7 @@ impl SandboxedStore {
 }
 
 fn permission_denied(location: &Path) -> Error {
-    Error::PermissionDenied { path: location.to_string(), source: "outside the allowed folders".into() }
+    Error::PermissionDenied { path: location.to_string(), source: Box::new(crate::error::OutsideSandbox) }
 }
 
 pub(crate) fn local_path(location: &Path) -> Result<PathBuf> {

@@ -55,28 +55,6 @@ impl ErrorCode {
         let error: Box<dyn std::error::Error + Send + Sync> = Box::new(CodedError { code: self, message: message.into() });
         E::from(error)
     }
-
-    /// Returns the code in the `Debug` text of a query's error, which is all that Ballista keeps of it.
-    pub fn from_debug(text: &str) -> Option<Self> {
-        // Only the names of types and variants count, because the strings may have the user's data.
-        let mut structure = String::new();
-        let mut is_in_string = false;
-        let mut characters = text.chars();
-        while let Some(character) = characters.next() {
-            if character == '\\' {
-                characters.next();
-            } else if character == '"' {
-                is_in_string = !is_in_string;
-            } else if !is_in_string {
-                structure.push(character);
-            }
-        }
-
-        if structure.contains("ArrowError(DivideByZero") || structure.contains("ArrowError(ArithmeticOverflow") {
-            return Some(Self::ArithmeticError);
-        }
-        Self::from_name(structure.split_once("CodedError(")?.1.split_once(',')?.0)
-    }
 }
 
 impl fmt::Display for ErrorCode {
@@ -85,16 +63,11 @@ impl fmt::Display for ErrorCode {
     }
 }
 
-/// The error of a SQL function. Its code survives any wrapping; see [`ErrorCode::from_debug`].
-#[derive(thiserror::Error)]
+/// The error of a SQL function, which callers find among the causes of a query's error.
+#[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct CodedError {
-    code: ErrorCode,
+    /// The cause.
+    pub code: ErrorCode,
     message: String,
-}
-
-impl fmt::Debug for CodedError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "CodedError({}, {:?})", self.code, self.message)
-    }
 }

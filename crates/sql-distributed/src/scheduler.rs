@@ -44,6 +44,7 @@ use super::codec::SheafPhysicalCodec;
 use super::config;
 use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::protocol::stage_metrics::ReportedMetrics;
+use crate::protocol::task_failure::{convert_planning_error, parse_reported_error};
 use crate::scheduler_handle::SchedulerHandle;
 use crate::stages::StagePlanner;
 use crate::stages::uncut::UncutPlanner;
@@ -292,7 +293,7 @@ impl QueryScheduler {
             let planner: &mut dyn DistributedPlanner = if settings.uncut { &mut UncutPlanner } else { &mut StagePlanner };
             let (scheduler, session) = (&self.server.scheduler_id, context.session_id());
             StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)
-                .map_err(|e| super::parse_task_error(&e.to_string()))
+                .map_err(convert_planning_error)
         })?;
         let (sender, statuses) = mpsc::channel(16);
         let (scheduler, tracker) = (self.clone(), tracker.clone());
@@ -393,7 +394,7 @@ impl QueryAttempt {
                     }
                     Some(job_status::Status::Failed(failed)) => {
                         self.has_ended = true;
-                        self.outcome = Some(Err(super::parse_task_error(&failed.error)));
+                        self.outcome = Some(Err(parse_reported_error(&failed.error)));
                         self.update_progress().await;
                     }
                     Some(_) => {}

@@ -14,6 +14,7 @@ use datafusion::optimizer::Optimizer;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use object_store::ObjectStore;
 use sheaf_data_formats::{pinned, types};
+use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
 use sheaf_sql_functions::aggregates::{exact, hypothesis_tests, min_max_total_order, sorted_distinct_agg};
 use sheaf_sql_functions::default_dialect;
@@ -110,7 +111,8 @@ impl ObjectStoreRegistry for ConfiguredStoreRegistry {
     }
 
     fn get_store(&self, url: &url::Url) -> QueryResult<Arc<dyn ObjectStore>> {
-        let not_allowed_error = || DataFusionError::Plan(format!("{url} is outside the allowed folders and prefixes"));
+        let not_allowed_error =
+            || DataFusionError::External(Box::new(DataError::denied(url.as_str(), "outside the allowed folders and prefixes")));
         let store =
             if pinned::is_pinned_scheme(url.scheme()) { pinned::pinned_store(&self.0, url) } else { self.0.store_for_url(url) };
         store.ok_or_else(not_allowed_error)

@@ -1,14 +1,29 @@
 //! Classification of DataFusion errors as job, input or internal errors.
 
 use datafusion::common::DataFusionError;
-use sheaf_data_storage::error::{DataError, is_store_outage};
+use parquet::errors::ParquetError;
+use sheaf_data_storage::error::{DataError, is_store_outage, list_causes};
 use sheaf_errors::{JobError, format_error_chain};
 use sheaf_sql_operators::python::PythonQueryError;
 use sheaf_sql_planner::frontend::{self, JOB_PATH};
 
-/// Message prefix of [`DataError::InputChanged`]. DataFusion and Ballista pass errors on as strings, so it is
-/// recognized by this prefix.
-pub const INPUT_CHANGED_PREFIX: &str = "input changed: ";
+/// Returns the text of a failure to read a Parquet footer, whose cause DataFusion keeps only as text. The text has a path
+/// and the error of a store, but no value of the table.
+pub fn find_footer_failure(error: &DataFusionError) -> Option<&str> {
+    list_causes(error).find_map(|cause| match cause.downcast_ref() {
+        Some(ParquetError::General(text)) => text.strip_prefix("Failed to fetch metadata for file "),
+        _ => None,
+    })
+}
+
+/// Returns the pinned file whose change or deletion caused an error.
+pub fn find_changed_input(error: &DataFusionError) -> Option<&str> {
+    let file = list_causes(error).find_map(|cause| match cause.downcast_ref() {
+        Some(DataError::InputChanged { file }) => Some(file.as_str()),
+        _ => None,
+    });
+    file.or_else(|| find_footer_failure(error)?.split_once("input changed: ")?.1.lines().next())
+}
 
 /// Converts an error from planning or running a query to a [`DataError`].
 pub fn to_data_error(error: &DataFusionError) -> DataError {
@@ -21,9 +36,8 @@ pub fn to_data_error(error: &DataFusionError) -> DataError {
     if is_store_outage(error) {
         return DataError::Outage(format_error_chain(error));
     }
-    let error_text = error.strip_backtrace();
-    if let Some((_, file)) = error_text.split_once(INPUT_CHANGED_PREFIX) {
-        return DataError::InputChanged { file: file.lines().next().unwrap_or(file).to_owned() };
+    if let Some(file) = find_changed_input(error) {
+        return DataError::InputChanged { file: file.to_owned() };
     }
     let root = error.find_root();
     if let DataFusionError::External(inner) = root
@@ -53,8 +67,11 @@ mod tests {
 
     #[test]
     fn errors_are_classified_by_cause() {
-        let changed = DataFusionError::Execution("Failed to fetch: input changed: /a b.parquet\nmore".into());
+        let changed =
+            ParquetError::General("Failed to fetch metadata for file a: input changed: /a b.parquet\nmore".into()).into();
         assert!(matches!(to_data_error(&changed), DataError::InputChanged { file } if file == "/a b.parquet"));
+        let cell = DataFusionError::Execution("Cannot cast string 'input changed: x'".into());
+        assert!(matches!(to_data_error(&cell), DataError::Input { .. }));
         let job = DataFusionError::External(Box::new(JobError::at("tables.t", "bad").hint("help")));
         assert_eq!(to_data_error(&job.context("somewhere")).to_string(), "tables.t: bad\n  hint: help");
         assert_eq!(to_data_error(&DataFusionError::Plan("Bad thing".into())).to_string(), "sql: bad thing");

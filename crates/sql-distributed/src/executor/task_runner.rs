@@ -138,7 +138,8 @@ impl ExecutionEngine for SheafExecutionEngine {
             self.replicas.register_query(job_id.as_str(), &settings.replica_dir);
         }
         let token = self.cancellation_tokens.token(job_id.as_str());
-        let input = make_cancellable(self.prepare_input(&plan, &settings)?, &token)?;
+        let input = self.prepare_input(&plan, &settings).and_then(|input| make_cancellable(input, &token));
+        let input = input.map_err(|error| TaskFailure::classify(&error, &self.directory).into_task_error())?;
 
         // Ballista takes one slot for a task, however many partitions it has. An uncut task leaves the others free, so
         // that the tasks of later queries reach the worker and ask for a share of the memory.
@@ -206,8 +207,7 @@ impl QueryStageExecutor for TaskRunner {
         };
         let (partitions, file_bytes) = match written {
             Ok(written) => written,
-            // Ballista reports a shared error in the form that `parse_task_error` reads, whatever its kind.
-            Err(error) => return Err(self.classify_error(DataFusionError::Shared(Arc::new(error))).await),
+            Err(error) => return Err(self.classify_error(error).await),
         };
         let mut metrics = StageMetrics::from_plan(self.writer.input.as_ref());
         let pool = PeakRecordingPool::from_pool(context.memory_pool().as_ref());
@@ -245,21 +245,20 @@ impl TaskRunner {
         self.writer.write(permit.num_permits(), context).await
     }
 
-    /// Converts worker-local and transient errors into I/O errors, which Ballista's scheduler retries.
+    /// Converts an error to the form in which it reaches the scheduler, which retries worker-local and transient ones.
     ///
     /// A fetch failure is never reported as such. The scheduler would roll the stage back, and Ballista 55.0.0 then
     /// returns the rows of the first attempt twice.
     async fn classify_error(&self, error: DataFusionError) -> DataFusionError {
-        let Some(failure) = TaskFailure::classify(&error, &self.engine.directory) else { return error };
-        match failure.cause {
-            FailureCause::Disk => {
-                let query = &self.writer.file.query;
-                tracing::warn!(code = %DiagnosticCode::SpillFailed, query, error = failure.message, "a query task cannot use this worker's disk");
-            }
-            FailureCause::Access => {}
-            FailureCause::StoreOutage | FailureCause::Transient => tokio::time::sleep(RETRY_DELAY).await,
+        let failure = TaskFailure::classify(&error, &self.engine.directory);
+        if failure.cause == FailureCause::Disk {
+            let query = &self.writer.file.query;
+            tracing::warn!(code = %DiagnosticCode::SpillFailed, query, error = failure.message, "a query task cannot use this worker's disk");
         }
-        DataFusionError::IoError(std::io::Error::other(failure))
+        if failure.cause.may_pass() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        failure.into_task_error()
     }
 }
 

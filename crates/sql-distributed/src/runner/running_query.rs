@@ -16,8 +16,8 @@ use sheaf_sql_core::blocking::run_blocking;
 use tokio::sync::broadcast;
 
 use crate::config::{TASK_PARTITIONS_KEY, query_settings, without_compression};
-use crate::parse_task_error;
 use crate::planning::batch_size::fit_batches;
+use crate::protocol::task_failure::convert_planning_error;
 use crate::scheduler::progress::QueryProgressTracker;
 use crate::scheduler::{QueryAttempt, QueryScheduler};
 use crate::stages::uncut;
@@ -57,7 +57,7 @@ impl QueryScheduler {
         plan: Arc<dyn ExecutionPlan>,
         tracker: &QueryProgressTracker,
     ) -> Result<RunningQuery, DataError> {
-        let plan = run_blocking(|| fit_batches(&context, plan)).map_err(|e| parse_task_error(&e.to_string()))?;
+        let plan = run_blocking(|| fit_batches(&context, plan)).map_err(convert_planning_error)?;
         let lost_workers = self.subscribe_losses();
         let submission =
             Submission { scheduler: self.clone(), name: name.to_owned(), context, plan, tracker: tracker.clone(), losses: 0 };
@@ -73,8 +73,7 @@ impl Submission {
         let workers = self.scheduler.active_workers().await;
         let mut config = self.context.copied_config();
         let mut settings = query_settings(&config);
-        settings.min_slots =
-            run_blocking(|| count_scan_slots(&self.plan, &workers)).map_err(|e| parse_task_error(&e.to_string()))?;
+        settings.min_slots = run_blocking(|| count_scan_slots(&self.plan, &workers)).map_err(convert_planning_error)?;
         // Python calls block their threads, and a query that is short of memory needs the smallest tasks.
         let may_combine = !settings.uses_python && settings.build_bytes > 0 && settings.min_slots <= 1;
 
@@ -82,7 +81,7 @@ impl Submission {
             && self.losses == 0
             && self.scheduler.expected_workers() <= 1
         {
-            let fits = || uncut::fits_worker(&self.plan, config.options(), *worker).map_err(|e| parse_task_error(&e.to_string()));
+            let fits = || uncut::fits_worker(&self.plan, config.options(), *worker).map_err(convert_planning_error);
             settings.uncut = may_run_uncut && may_combine && run_blocking(fits)?;
             settings.replica_dir.clear();
             config = without_compression(config);

@@ -25,10 +25,9 @@ use sheaf_errors::DiagnosticCode;
 use tokio::sync::RwLock;
 use tonic::{Request, Response};
 
-use crate::parse_task_error;
 use crate::protocol::idle_polling::IDLE_HEADER;
 use crate::protocol::stage_metrics::ReportedMetrics;
-use crate::protocol::task_failure::{FailureCause, TaskFailure};
+use crate::protocol::task_failure::{FailureCause, TaskFailure, parse_reported_error};
 use crate::scheduler::placement::{TaskPlacement, find_requirement};
 use crate::scheduler::task_attempts::{TaskAttempts, describe_worker};
 use crate::scheduler_handle::SchedulerHandle;
@@ -167,7 +166,7 @@ impl ExcludedExecutors {
                     error = local.message,
                     "worker excluded from queries; its tasks are reassigned to other workers"
                 );
-                excluded.insert(executor_id.to_owned(), (Instant::now(), parse_task_error(&failure.error).to_string()));
+                excluded.insert(executor_id.to_owned(), (Instant::now(), parse_reported_error(&failure.error).to_string()));
             } else {
                 if local.cause == FailureCause::Disk {
                     local.message = format!("{}: {}", describe_worker(executor_id), local.message);

@@ -32,8 +32,6 @@ use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::shuffle::file::{ShuffleFileId, read_block};
 use crate::shuffle::replication::ShuffleReplicas;
 
-/// The start of the message of a failed fetch, which a retry of the task may overcome.
-pub(crate) const FETCH_FAILED_PREFIX: &str = "failed to fetch shuffle data: ";
 /// Time after which an unused connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The most blocks that one reader fetches at once.
@@ -162,8 +160,7 @@ impl BlockFetcher {
             let transfer = AbortOnDropHandle::new(tokio::spawn(self.fetch(block, /* is_streamed */ false)));
             transfer.unwrap_or_else(|error| Err(fetch_error(error))).try_flatten_stream().boxed()
         };
-        let batches: Batches = BlockDataStream::try_new(chunks).try_flatten_stream().boxed();
-        stream::try_unfold((batches, statistics.num_rows), count_rows).boxed()
+        stream::try_unfold((decode_block(chunks), statistics.num_rows), count_rows).boxed()
     }
 
     /// Fetches a block from its worker, or else from its replica.
@@ -227,8 +224,31 @@ fn read_file(path: &Path, partition: usize) -> Result<Chunks> {
     Ok(stream::iter(read_block(path, partition, Vec::new()).map_err(fetch_error)?).map_err(fetch_error).boxed())
 }
 
-fn fetch_error(cause: impl fmt::Display) -> DataFusionError {
-    DataFusionError::Execution(format!("{FETCH_FAILED_PREFIX}{cause}"))
+/// A failure to read a block, after which the task runs again.
+#[derive(Debug)]
+pub(crate) struct FetchError(String);
+
+impl fmt::Display for FetchError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "failed to fetch shuffle data: {}", self.0)
+    }
+}
+
+impl std::error::Error for FetchError {}
+
+pub(crate) fn fetch_error(cause: impl fmt::Display) -> DataFusionError {
+    DataFusionError::External(Box::new(FetchError(cause.to_string())))
+}
+
+/// Decodes a block. Ballista's decoder would turn a failure of its input into text, so that failure bypasses it.
+fn decode_block(chunks: Chunks) -> Batches {
+    let (failures, received) = std::sync::mpsc::channel();
+    let chunks = chunks.map_err(move |error| match failures.send(error) {
+        Ok(()) => fetch_error("the transfer has ended"),
+        Err(unsent) => unsent.0,
+    });
+    let batches = BlockDataStream::try_new(chunks).try_flatten_stream();
+    batches.map_err(move |error| received.try_recv().unwrap_or(error)).boxed()
 }
 
 /// Returns Ballista's request for the raw bytes of a block.
@@ -275,6 +295,14 @@ mod tests {
         async fn connect(&self, address: &str) -> Result<Arc<dyn ShufflePeer>, Status> {
             Err(Status::unavailable(address))
         }
+    }
+
+    /// Regression test: a store outage during the read of a replica failed the query.
+    #[tokio::test]
+    async fn the_failure_of_a_transfer_keeps_its_type() {
+        let outage = DataFusionError::External(Box::new(DataError::Outage("no answer".to_owned())));
+        let error = decode_block(stream::iter([Err(outage)]).boxed()).try_next().await.unwrap_err();
+        assert!(is_store_outage(&error), "{error:?}");
     }
 
     /// Regression test: each departed worker used to leak file descriptors.

@@ -1,7 +1,9 @@
 //! Translates DataFusion errors into Sheaf's error style: lower case, without prefixes, and with a fix where one is
 //! known.
 
+use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
+use sheaf_data_storage::error::list_causes;
 use sheaf_errors::{CodedError, ErrorCode};
 
 use crate::parser::nesting_limit::MAX_SQL_DEPTH;
@@ -20,7 +22,10 @@ pub fn message(error: &DataFusionError) -> String {
 
 /// Returns the code of a DataFusion error, if it has one.
 pub fn find_error_code(error: &DataFusionError) -> Option<ErrorCode> {
-    ErrorCode::from_debug(&format!("{error:?}"))
+    list_causes(error).find_map(|cause| match cause.downcast_ref() {
+        Some(ArrowError::DivideByZero | ArrowError::ArithmeticOverflow(_)) => Some(ErrorCode::ArithmeticError),
+        _ => cause.downcast_ref().map(|error: &CodedError| error.code),
+    })
 }
 
 /// Normalizes a DataFusion error message that is available only as a string, and replaces known cryptic messages.
