@@ -28,7 +28,7 @@ use sheaf_data_shards::paged_file_list::StageDataset;
 use sheaf_data_shards::sink::content_hashes;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
-use sheaf_sql_spill::value_size::measure_rows;
+use sheaf_sql_spill::measure::measure_rows;
 
 use crate::encoding::EncodingSpec;
 use crate::encoding::prepared::PreparedShard;

@@ -17,6 +17,8 @@ use datafusion_proto::physical_plan::{
 };
 use datafusion_proto::protobuf::PhysicalPlanNode;
 use serde::{Deserialize, Serialize};
+use sheaf_data_shards::buckets::bucket::{BucketExec, BucketSpec};
+use sheaf_data_shards::buckets::shard_writer::{ShardWriterOptions, ShardsExec};
 use sheaf_model_spec::user_code::UserCodeHost;
 use sheaf_sql_core::blocking::run_blocking;
 use sheaf_sql_functions::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
@@ -34,8 +36,6 @@ use sheaf_sql_operators::workarounds::reset_equivalence_properties::ResetEquival
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::bundles::{BatchLayout, BundleExec};
 
-use crate::shards::bucket::{BucketExec, BucketSpec};
-use crate::shards::shard_writer::{ShardWriterOptions, ShardsExec};
 use crate::summary::{ApplySummaryExec, SummarizeExec, Summary, SummaryUse};
 use crate::workarounds::deep_plans::PieceConverter;
 use crate::workarounds::join_barrier::JoinBarrierExec;

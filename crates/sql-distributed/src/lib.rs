@@ -16,7 +16,6 @@
 //! * `executor` and `task_memory` are a worker's side: polling, cancellation and memory.
 //! * `protocol` has what the two sides exchange beyond Ballista's messages, such as the errors of tasks.
 //! * `shuffle` partitions, serves, fetches, replicates and removes shuffle data.
-//! * `shards` sorts, writes and commits buckets.
 //! * `workarounds` guards against limitations of Ballista and DataFusion.
 //!
 //! # Fault tolerance
@@ -38,7 +37,6 @@ mod protocol;
 mod runner;
 mod scheduler;
 mod scheduler_handle;
-mod shards;
 mod shuffle;
 mod stages;
 mod summary;

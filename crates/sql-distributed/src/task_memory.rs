@@ -17,12 +17,12 @@ use datafusion::execution::memory_pool::{
 };
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::ExecutionPlan;
+use sheaf_data_shards::buckets::bucket::external_error;
 use sheaf_sql_core::settings::QuerySettings;
 use sheaf_sql_core::traversal::TreeTraversal;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::QueryWorker;
-use crate::shards::bucket::external_error;
 
 /// The source of a worker's query memory, which is reserved while any task runs.
 pub trait QueryMemory: Send + Sync {

@@ -8,6 +8,7 @@ pub mod recursion;
 pub mod result_types;
 pub mod rules;
 pub mod scan;
+pub mod shuffle;
 mod sort;
 pub mod top_rows;
 pub mod window;

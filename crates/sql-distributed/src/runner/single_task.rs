@@ -4,15 +4,15 @@
 
 use std::sync::Arc;
 
+use sheaf_data_shards::buckets::bucket::{BucketExec, BucketSpec};
+use sheaf_data_shards::buckets::commit_markers::CommitMarkerStore;
+use sheaf_data_shards::buckets::shard_writer::{ShardWriterOptions, ShardsExec};
 use sheaf_data_shards::plan::{DatasetPlan, SingleTaskPlan};
 use sheaf_data_shards::query::{QueryProgress, to_data_error};
 use sheaf_data_storage::error::DataError;
 
 use super::prepare::PreparedRows;
 use crate::DistributedQueryRunner;
-use crate::shards::bucket::{BucketExec, BucketSpec};
-use crate::shards::commit_markers::CommitMarkerStore;
-use crate::shards::shard_writer::{ShardWriterOptions, ShardsExec};
 use crate::task_memory::{MemoryMode, task_bytes};
 use crate::tuning::QueryTuning;
 

@@ -25,11 +25,10 @@ use datafusion::physical_plan::{
 };
 use futures::TryStreamExt;
 use sheaf_sql_core::unary;
+use sheaf_sql_operators::shuffle::partitioner::{HashPartitioner, count_batch_bytes};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::shuffle::partitioner::{HashPartitioner, count_batch_bytes};
 
 /// The initial limit of the queues, in bytes per partition.
 const QUEUE_BYTES: usize = 2 << 20;

@@ -7,7 +7,6 @@ pub(crate) mod held_results;
 pub(crate) mod local_exchange;
 pub(crate) mod local_read;
 pub(crate) mod partition_count;
-pub(crate) mod partitioner;
 pub(crate) mod reader;
 pub(crate) mod replication;
 pub(crate) mod server;

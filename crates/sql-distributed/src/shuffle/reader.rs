@@ -15,9 +15,9 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt};
+use sheaf_sql_operators::shuffle::partitioner::{MAX_BATCH_BYTES, count_batch_bytes};
 
 use crate::shuffle::fetch::BlockFetcher;
-use crate::shuffle::partitioner::{MAX_BATCH_BYTES, count_batch_bytes};
 
 type Batches = Fuse<BoxStream<'static, Result<RecordBatch>>>;
 

@@ -15,12 +15,12 @@ use datafusion::common::{Result, exec_datafusion_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use sheaf_sql_operators::shuffle::partitioner::{HashPartitioner, count_batch_bytes};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::shuffle::file::{ShuffleFileId, ShuffleFileWriter};
 use crate::shuffle::held_results::HeldResults;
-use crate::shuffle::partitioner::{HashPartitioner, count_batch_bytes};
 
 /// The alignment of buffers in bytes, with which readers can use decimals and string views without a copy.
 const ALIGNMENT: usize = 16;

@@ -9,12 +9,12 @@ use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use sheaf_data_shards::buckets::bucket::BucketExec;
 use sheaf_sql_core::plan_rewriting::with_inputs;
 use sheaf_sql_operators::python::GroupKeyExec;
 use sheaf_sql_operators::workarounds::reset_equivalence_properties::ResetEquivalencesExec;
 use sheaf_sql_planner::frontend::bundles::BundleExec;
 
-use crate::shards::bucket::BucketExec;
 use crate::workarounds::join_barrier::JoinBarrierExec;
 
 pub(super) type PlanRef = Arc<dyn ExecutionPlan>;

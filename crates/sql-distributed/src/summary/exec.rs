@@ -16,9 +16,8 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::{StreamExt, TryStreamExt, stream};
 use sheaf_sql_core::unary;
 use sheaf_sql_core::unary::unknown_partitioning;
+use sheaf_sql_operators::shuffle::key_summaries::{self, Summary, SummaryUse};
 use tokio::sync::OnceCell;
-
-use super::kernels::{self, Summary, SummaryUse};
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 
@@ -75,11 +74,11 @@ impl ExecutionPlan for SummarizeExec {
         let batches = match self.summary {
             Summary::BloomFilter { keys } => {
                 let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
-                stream::once(kernels::build_bloom_filter(input, keys, self.schema(), reservation)).boxed()
+                stream::once(key_summaries::build_bloom_filter(input, keys, self.schema(), reservation)).boxed()
             }
             Summary::Sample { step } => {
                 let mut position = 0;
-                input.map(move |batch| kernels::sample_rows(&batch?, step, &mut position)).boxed()
+                input.map(move |batch| key_summaries::sample_rows(&batch?, step, &mut position)).boxed()
             }
         };
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
@@ -127,8 +126,8 @@ impl ApplySummaryExec {
         let mut values = concat_batches(&self.summary.schema(), &batches)?;
         let mut labels = Vec::new();
         if let SummaryUse::Ranges { order, ranges } = &self.usage {
-            values = kernels::find_bounds(values, order, *ranges)?;
-            labels = kernels::find_partition_labels(*ranges)?;
+            values = key_summaries::find_bounds(values, order, *ranges)?;
+            labels = key_summaries::find_partition_labels(*ranges)?;
         }
         let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
         reservation.try_grow(values.get_array_memory_size())?;
@@ -141,14 +140,14 @@ impl ApplySummaryExec {
         match &self.usage {
             SummaryUse::BloomFilter { .. } => {
                 let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-                kernels::apply_bloom_filter(
+                key_summaries::apply_bloom_filter(
                     &loaded.values,
                     keys,
                     RecordBatch::try_new_with_options(self.schema(), columns, &options)?,
                 )
             }
             SummaryUse::Ranges { order, .. } => {
-                columns.push(kernels::label_ranges(&loaded.values, keys, order, &loaded.labels)?);
+                columns.push(key_summaries::label_ranges(&loaded.values, keys, order, &loaded.labels)?);
                 Ok(RecordBatch::try_new(self.schema(), columns)?)
             }
         }

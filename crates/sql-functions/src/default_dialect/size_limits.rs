@@ -10,7 +10,7 @@ use datafusion::common::{Result, exec_err};
 use datafusion::functions::{string, unicode};
 use datafusion::functions_nested::{range, repeat, resize};
 use datafusion::logical_expr::{ColumnarValue, Documentation, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature};
-use sheaf_sql_spill::value_size::measure_rows;
+use sheaf_sql_spill::measure::measure_rows;
 
 /// The maximum size of the values that a function may generate for one batch of rows, as in Spark's dialect.
 const MAX_GENERATED_BYTES: u128 = 1 << 30;

@@ -19,7 +19,7 @@ use sheaf_sql_functions::aggregates::hypothesis_tests::HypothesisTest;
 use sheaf_sql_functions::values::column_words::{fits_word, from_words, to_words};
 use sheaf_sql_functions::values::group_log::{GroupLog, GroupedValues, select_groups};
 use sheaf_sql_functions::values::sort_keys::normalize_floats;
-use sheaf_sql_spill::value_size::measure_rows;
+use sheaf_sql_spill::measure::measure_rows;
 
 use super::group_keys::GroupKeys;
 use super::quantiles::select_quantiles;

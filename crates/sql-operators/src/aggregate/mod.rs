@@ -5,7 +5,6 @@
 
 mod aggregator;
 mod collector;
-mod decimal_arithmetic;
 mod dense_keys;
 pub(crate) mod group_keys;
 mod integer_keys;
@@ -43,8 +42,8 @@ use sheaf_sql_core::blocking::run_blocking;
 use sheaf_sql_core::plan_rewriting::column_index;
 use sheaf_sql_core::unary;
 
+use crate::expressions::decimal_arithmetic::substitute_decimal_arithmetic;
 use aggregator::Aggregator;
-use decimal_arithmetic::substitute_decimal_arithmetic;
 use spec::{AggregateSpec, CallInput, CallSpec, InputRows, StateGrowth};
 use splitting::slice_batch;
 use string_views::{read_as_views, uses_column};

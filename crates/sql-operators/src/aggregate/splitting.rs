@@ -10,7 +10,7 @@ use arrow::buffer::OffsetBuffer;
 use arrow::compute::{interleave, take_arrays};
 use datafusion::common::Result;
 use sheaf_sql_functions::aggregates::spark::read_item;
-use sheaf_sql_spill::value_size::measure_rows;
+use sheaf_sql_spill::measure::measure_rows;
 
 use super::spec::{AggregateSpec, StateGrowth};
 

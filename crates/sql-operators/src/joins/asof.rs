@@ -15,7 +15,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use sheaf_sql_core::plan_rewriting::window_function_name;
 use sheaf_sql_core::unary;
 use sheaf_sql_functions::windows::asof_value::{NAME, find_partners};
-use sheaf_sql_spill::value_size::count_allowed_copies;
+use sheaf_sql_spill::measure::count_allowed_copies;
 
 use crate::sort::buffer::compact_views;
 

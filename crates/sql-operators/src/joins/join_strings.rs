@@ -19,7 +19,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use sheaf_data_formats::columns::batches::new_batch;
 use sheaf_sql_core::unary;
 use sheaf_sql_functions::values::byte_views::{from_view_array, to_view_array};
-use sheaf_sql_spill::value_size::MAX_BATCH_BYTES;
+use sheaf_sql_spill::measure::MAX_BATCH_BYTES;
 
 /// Returns a replacement for a hash join whose inputs have strings that it does not compare.
 pub(crate) fn substitute_join_strings(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {

@@ -19,7 +19,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::{TryStreamExt, stream};
 use sheaf_sql_core::plan_rewriting::with_inputs;
 use sheaf_sql_core::unary;
-use sheaf_sql_spill::value_size::measure_rows;
+use sheaf_sql_spill::measure::measure_rows;
 
 /// The size that the copies in one output batch should not exceed.
 const MAX_COPIED_BYTES: usize = 8 << 20;

@@ -11,7 +11,7 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use sheaf_data_formats::columns::batches::{COLUMN_OVERHEAD, new_batch};
 use sheaf_data_formats::columns::gather::take_rows;
 use sheaf_sql_core::bundle_schema::flat_fields;
-use sheaf_sql_spill::value_size::measure_rows;
+use sheaf_sql_spill::measure::measure_rows;
 
 /// The size of an output batch, unless the session's batch size is reached first.
 pub(crate) const BATCH_BYTES: usize = 4 << 20;

@@ -12,7 +12,7 @@ use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFuncti
 use sheaf_data_formats::columns::batches::canonical_values;
 use sheaf_errors::ErrorCode;
 use sheaf_sql_functions::aggregates::exact::statistic::{AccumulatorFactory, AccumulatorSums, AggregateStatistic, FinalizeFn};
-use sheaf_sql_spill::value_size::measure_rows;
+use sheaf_sql_spill::measure::measure_rows;
 
 use super::calls::{AggregateMethod, WindowAggregate};
 use super::incremental::{FrameSide, IncrementalEvaluator, RollingAggregate};

@@ -14,7 +14,7 @@ use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::coop::make_cooperative;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::{StreamExt, stream};
-use sheaf_sql_spill::value_size::count_allowed_copies;
+use sheaf_sql_spill::measure::count_allowed_copies;
 
 use super::calls::{WindowCall, WindowFunction, WindowSpec};
 use super::column_groups::KeyRuns;

@@ -13,10 +13,10 @@ use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::spill_file::SpillFile;
 use sheaf_data_formats::columns::batches::COLUMN_OVERHEAD;
-use sheaf_data_shards::sink::{RowOrdering, SortedRows};
 use sheaf_sql_spill::spill_file::{SegmentReader, SegmentWriter, SpillSegment};
 
 use super::bucket::external_error;
+use crate::sink::{RowOrdering, SortedRows};
 
 /// The most runs that are merged at once.
 const FAN_IN: usize = 32;

@@ -24,7 +24,6 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
-use sheaf_data_shards::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_sql_core::unary;
 use sheaf_sql_core::unary::unknown_partitioning;
@@ -34,6 +33,7 @@ use super::bucket_output::BucketOutput;
 use super::bucket_spill::{BucketBuffer, BucketRows};
 use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
 use super::external_sort::{ExternalSort, MAX_SORT_BYTES, RunMerger};
+use crate::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
 
 /// The size in bytes at which a bucket continues in a new file, regardless of the available memory.
 const MAX_FILE_BYTES: usize = 256 << 20;
@@ -41,27 +41,27 @@ const MAX_FILE_BYTES: usize = 256 << 20;
 /// The configuration of the shard writer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ShardWriterOptions {
+pub struct ShardWriterOptions {
     /// The store directory for the job's prepared rows.
     #[serde(rename = "area")]
-    pub(crate) output_dir: String,
+    pub output_dir: String,
     /// The columns that determine the canonical order of rows.
     #[serde(rename = "by")]
-    pub(crate) ordering: RowOrdering,
+    pub ordering: RowOrdering,
     /// Number of rows per shard.
-    pub(crate) shard_rows: u32,
+    pub shard_rows: u32,
     /// Set for single-task execution, where one bucket holds all rows. The value is the number of bucket bits that a
     /// distributed run would use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "whole")]
-    pub(crate) single_task_bucket_bits: Option<u32>,
+    pub single_task_bucket_bits: Option<u32>,
     /// The output that is written in place of shards.
-    pub(crate) output: Option<Box<BucketOutput>>,
+    pub output: Option<Box<BucketOutput>>,
 }
 
 /// An operator that writes buckets, and outputs one row for each bucket that it wrote.
 #[derive(Debug)]
-pub(crate) struct ShardsExec {
+pub struct ShardsExec {
     input: Arc<dyn ExecutionPlan>,
     options: ShardWriterOptions,
     properties: Arc<PlanProperties>,
@@ -69,7 +69,8 @@ pub(crate) struct ShardsExec {
 }
 
 impl ShardsExec {
-    pub(crate) fn new(input: Arc<dyn ExecutionPlan>, options: ShardWriterOptions) -> Self {
+    /// Creates the operator. The last column of its input must be the bucket column.
+    pub fn new(input: Arc<dyn ExecutionPlan>, options: ShardWriterOptions) -> Self {
         let properties = Arc::new(PlanProperties::new(
             EquivalenceProperties::new(output_schema()),
             unknown_partitioning(&input),
@@ -83,7 +84,8 @@ impl ShardsExec {
         Ok(Self::new(input, self.options.clone()))
     }
 
-    pub(crate) fn options(&self) -> &ShardWriterOptions {
+    /// Returns the configuration.
+    pub fn options(&self) -> &ShardWriterOptions {
         &self.options
     }
 }

@@ -11,24 +11,26 @@ use serde::{Deserialize, Serialize};
 use sheaf_data_formats::columns::batches::max_batch_bytes;
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES, measure_rows};
-use sheaf_data_shards::sink::sort_by_hash_prefix;
 use sheaf_data_storage::stores::StoreRegistry;
 
 use super::bucket::external_error;
 use super::bucket_spill::{BucketBuffer, BucketRows};
 use super::commit_markers::CommitMarker;
 use super::external_sort::ExternalSort;
+use crate::sink::sort_by_hash_prefix;
 
 /// The output that a query writes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BucketOutput {
-    pub(crate) target: FragmentTarget,
-    pub(crate) columns: Vec<ColumnSpec>,
+pub struct BucketOutput {
+    /// The location and the layout of the fragments.
+    pub target: FragmentTarget,
+    /// The columns of the output.
+    pub columns: Vec<ColumnSpec>,
     /// The base-2 logarithm of the number of sort groups in a bucket.
-    pub(crate) partition_bits: u32,
+    pub partition_bits: u32,
     /// The most rows that are encoded at a time. It affects the bytes, so it must not follow the memory.
-    pub(crate) batch_rows: usize,
+    pub batch_rows: usize,
 }
 
 impl BucketOutput {

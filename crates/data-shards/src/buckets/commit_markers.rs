@@ -23,32 +23,32 @@ const CONCURRENT_READS: usize = 16;
 /// The commit marker of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct CommitMarker {
+pub struct CommitMarker {
     /// The bucket number.
-    pub(crate) bucket: u32,
+    pub bucket: u32,
     /// A hash of the bucket's rows, or their size in an output, in hexadecimal.
-    pub(crate) digest: String,
+    pub digest: String,
     /// The bucket's files, in row order.
-    pub(crate) files: Vec<BucketFile>,
+    pub files: Vec<BucketFile>,
     /// The bucket's fragments, in row order, if it is part of an output. It then has no other files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) fragments: Vec<FragmentIndex>,
+    pub fragments: Vec<FragmentIndex>,
     /// The number of rows that repeat the key of another row, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) repeated_keys: Option<NonZeroU64>,
+    pub repeated_keys: Option<NonZeroU64>,
 }
 
 /// One Parquet file of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BucketFile {
+pub struct BucketFile {
     /// The file name, which contains a hash of the content.
-    pub(crate) name: String,
+    pub name: String,
     /// The size in bytes.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// The number of rows in each row group.
     #[serde(rename = "groups")]
-    pub(crate) row_groups: Vec<u64>,
+    pub row_groups: Vec<u64>,
 }
 
 /// The key under which a stored marker has its checksum. Markers of older releases have none.
@@ -84,7 +84,7 @@ impl CommitMarker {
     }
 
     /// Returns the number of rows in the bucket.
-    pub(crate) fn rows(&self) -> u64 {
+    pub fn rows(&self) -> u64 {
         self.row_groups().chain(self.fragments.iter().map(|fragment| fragment.rows)).sum()
     }
 
@@ -96,21 +96,21 @@ impl CommitMarker {
 
 /// Reads and writes the commit markers in a job's output directory.
 #[derive(Debug, Clone)]
-pub(crate) struct CommitMarkerStore {
+pub struct CommitMarkerStore {
     stores: StoreRegistry,
     directory: String,
 }
 
 impl CommitMarkerStore {
     /// Creates a marker store for the output directory `output_dir`.
-    pub(crate) fn new(stores: &StoreRegistry, output_dir: &str) -> Self {
+    pub fn new(stores: &StoreRegistry, output_dir: &str) -> Self {
         // Earlier releases wrote markers of a different format to `buckets`. A job that resumes after an upgrade
         // ignores them.
         Self { stores: stores.clone(), directory: format!("{}/commits", output_dir.trim_end_matches('/')) }
     }
 
     /// Commits a bucket. If it is already committed, the contents must match, because the rows depend only on the job.
-    pub(crate) async fn commit(&self, marker: &CommitMarker) -> Result<(), DataError> {
+    pub async fn commit(&self, marker: &CommitMarker) -> Result<(), DataError> {
         let location = format!("{}/{}", self.directory, marker.file_name());
         let bytes = marker.encode().map_err(|e| DataError::internal(&location, e))?;
         if self.stores.put_if_absent(&location, bytes.into()).await? {
@@ -132,13 +132,13 @@ impl CommitMarkerStore {
     }
 
     /// Returns the numbers of the committed buckets.
-    pub(crate) async fn committed_buckets(&self) -> Result<BTreeSet<u32>, DataError> {
+    pub async fn committed_buckets(&self) -> Result<BTreeSet<u32>, DataError> {
         let parse_bucket = |location: &String| location.rsplit('/').next()?.strip_suffix(".json")?.parse().ok();
         Ok(self.stores.list(&self.directory).await?.iter().filter_map(parse_bucket).collect())
     }
 
     /// Returns all markers, sorted by bucket.
-    pub(crate) async fn read_all(&self) -> Result<Vec<CommitMarker>, DataError> {
+    pub async fn read_all(&self) -> Result<Vec<CommitMarker>, DataError> {
         let locations = self.stores.list(&self.directory).await?;
         let reads = locations.into_iter().map(|location| async move { self.read(&location).await });
         let mut markers: Vec<CommitMarker> = futures::stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
@@ -147,7 +147,7 @@ impl CommitMarkerStore {
     }
 
     /// Deletes all markers, so that no bucket is committed.
-    pub(crate) async fn clear(&self) -> Result<(), DataError> {
+    pub async fn clear(&self) -> Result<(), DataError> {
         self.stores.delete_directory(&self.directory).await.map(drop)
     }
 

@@ -18,12 +18,12 @@ use futures::TryStreamExt;
 use sheaf_data_formats::columns::gather::{RowPosition, gather_rows};
 
 /// The size in bytes beyond which rows are not collected into one batch.
-pub(crate) const MAX_BATCH_BYTES: usize = 2 << 20;
+pub const MAX_BATCH_BYTES: usize = 2 << 20;
 /// The most input that is buffered, outside the memory pool.
 const MAX_BUFFER_BYTES: usize = 32 << 20;
 
 /// Divides a stream among partitions, keeping the order of the rows within each.
-pub(crate) struct HashPartitioner {
+pub struct HashPartitioner {
     /// The input, until it ends.
     input: Option<SendableRecordBatchStream>,
     keys: Vec<Arc<dyn PhysicalExpr>>,
@@ -38,7 +38,8 @@ pub(crate) struct HashPartitioner {
 }
 
 impl HashPartitioner {
-    pub(crate) fn new(
+    /// Creates a partitioner that reads `input` on demand.
+    pub fn new(
         input: SendableRecordBatchStream,
         keys: &[Arc<dyn PhysicalExpr>],
         partitions: usize,
@@ -61,7 +62,7 @@ impl HashPartitioner {
     }
 
     /// Returns the next batch and its partition.
-    pub(crate) async fn next_batch(&mut self) -> Result<Option<(usize, RecordBatch)>> {
+    pub async fn next_batch(&mut self) -> Result<Option<(usize, RecordBatch)>> {
         if let ([_], Some(input)) = (self.rows.as_slice(), &mut self.input) {
             let Some(batch) = input.try_next().await? else { return Ok(None) };
             return Ok(Some((0, compact_batch(batch)?)));
@@ -150,7 +151,7 @@ fn compact(array: ArrayRef) -> Result<ArrayRef> {
 }
 
 /// Returns the size of the rows of a batch, which may be a slice of much larger buffers.
-pub(crate) fn count_batch_bytes(batch: &RecordBatch) -> Result<usize> {
+pub fn count_batch_bytes(batch: &RecordBatch) -> Result<usize> {
     let mut bytes = 0;
     for column in batch.columns() {
         bytes += match column.data_type().primitive_width() {

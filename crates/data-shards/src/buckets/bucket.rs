@@ -28,9 +28,10 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Par
 use futures::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};
 use sheaf_data_formats::columns::gather::take_rows;
-use sheaf_data_shards::sink::{self, RowOrdering};
 use sheaf_sql_core::unary;
 use sheaf_sql_core::unary::unknown_partitioning;
+
+use crate::sink::{self, RowOrdering};
 
 /// Name of the column that routes a row. From the top, it has 16 bits of shuffle key, 16 bits of sort group, and the 32
 /// bits of the row's hash that follow those in the sort group.
@@ -39,31 +40,31 @@ const SHUFFLE_KEY_SHIFT: u64 = 48;
 const SORT_GROUP_SHIFT: u64 = 32;
 
 /// Returns the sort group in a value of the bucket column.
-pub(crate) fn to_sort_group(route: u64) -> u32 {
+pub(super) fn to_sort_group(route: u64) -> u32 {
     u32::from((route >> SORT_GROUP_SHIFT) as u16)
 }
 
 /// Specifies how rows are assigned to buckets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BucketSpec {
+pub struct BucketSpec {
     /// The columns that determine the canonical order of rows.
     #[serde(rename = "by")]
-    pub(crate) ordering: RowOrdering,
+    pub ordering: RowOrdering,
     /// Number of hash bits that form the bucket number, from 0 to 16.
-    pub(crate) bits: u32,
+    pub bits: u32,
     /// The buckets that are already committed and must be skipped, in ascending order.
     #[serde(rename = "done")]
-    pub(crate) committed: Vec<u32>,
+    pub committed: Vec<u32>,
     /// The partition columns of the output.
-    pub(crate) partition_by: Vec<String>,
+    pub partition_by: Vec<String>,
     /// The number of bits of their hash in a sort group. Together with `bits`, there are at most 16.
-    pub(crate) partition_bits: u32,
+    pub partition_bits: u32,
     /// Whether floats are left as they are instead of being canonicalized.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) keeps_float_bits: bool,
+    pub keeps_float_bits: bool,
     /// For each writer, a key that the shuffle sends to it. It is empty if there is no shuffle.
-    pub(crate) shuffle_keys: Vec<u64>,
+    pub shuffle_keys: Vec<u64>,
 }
 
 impl BucketSpec {
@@ -143,11 +144,7 @@ impl BucketSpec {
 /// Extends a plan with bucketing, and a shuffle that deals the buckets to at most `partitions` writers.
 ///
 /// A shuffle by the bucket number itself would give some writers several times their share, and others nothing.
-pub(crate) fn shuffle_buckets(
-    input: Arc<dyn ExecutionPlan>,
-    buckets: BucketSpec,
-    partitions: usize,
-) -> Result<Arc<dyn ExecutionPlan>> {
+pub fn shuffle_buckets(input: Arc<dyn ExecutionPlan>, buckets: BucketSpec, partitions: usize) -> Result<Arc<dyn ExecutionPlan>> {
     let writers = partitions.min(1 << buckets.bits);
     // There are enough candidates to reach almost every writer. One that is missed only stays idle.
     let candidates = (32 * writers).min(1 << u16::BITS);
@@ -163,13 +160,13 @@ pub(crate) fn shuffle_buckets(
 }
 
 /// Wraps an error as a [`DataFusionError`].
-pub(crate) fn external_error(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
+pub fn external_error(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
 /// An operator that appends the bucket column, and orders the rows of each batch by their sort group.
 #[derive(Debug)]
-pub(crate) struct BucketExec {
+pub struct BucketExec {
     input: Arc<dyn ExecutionPlan>,
     buckets: BucketSpec,
     schema: SchemaRef,
@@ -177,7 +174,8 @@ pub(crate) struct BucketExec {
 }
 
 impl BucketExec {
-    pub(crate) fn try_new(input: Arc<dyn ExecutionPlan>, buckets: BucketSpec) -> Result<Self> {
+    /// Creates the operator. Its input must have at least one column.
+    pub fn try_new(input: Arc<dyn ExecutionPlan>, buckets: BucketSpec) -> Result<Self> {
         let mut fields: Vec<Field> = input.schema().fields().iter().map(|f| f.as_ref().clone()).collect();
         if fields.is_empty() {
             return Err(DataFusionError::Plan("the query returns no columns".to_owned()));
@@ -197,7 +195,8 @@ impl BucketExec {
         Self::try_new(input, self.buckets.clone())
     }
 
-    pub(crate) fn buckets(&self) -> &BucketSpec {
+    /// Returns the assignment of rows to buckets.
+    pub fn buckets(&self) -> &BucketSpec {
         &self.buckets
     }
 }

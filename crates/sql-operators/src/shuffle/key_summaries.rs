@@ -22,27 +22,43 @@ const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A summary of rows that consist only of keys.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) enum Summary {
-    /// The words of a Bloom filter that is sized for this many keys.
-    BloomFilter { keys: usize },
-    /// About one of every `step` rows.
-    Sample { step: usize },
+pub enum Summary {
+    /// The words of a Bloom filter that is sized for a number of keys.
+    BloomFilter {
+        /// The expected number of keys.
+        keys: usize,
+    },
+    /// A sample of the rows.
+    Sample {
+        /// The mean distance between two sampled rows.
+        step: usize,
+    },
 }
 
 /// The use of a summary on rows whose last columns are keys.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum SummaryUse {
-    /// Drops the rows whose `keys` columns are not in the filter. An absent filter drops none.
-    BloomFilter { keys: usize },
+pub enum SummaryUse {
+    /// Drops the rows whose keys are not in the filter. An absent filter drops none.
+    BloomFilter {
+        /// The number of key columns.
+        keys: usize,
+    },
     /// Appends a label that a hash shuffle sends to the partition of the row's range.
-    Ranges { order: Vec<KeyOrder>, ranges: usize },
+    Ranges {
+        /// The direction of each key.
+        order: Vec<KeyOrder>,
+        /// The number of ranges.
+        ranges: usize,
+    },
 }
 
 /// The serializable form of [`SortOptions`].
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct KeyOrder {
-    pub(crate) descending: bool,
-    pub(crate) nulls_first: bool,
+pub struct KeyOrder {
+    /// Whether the largest value comes first.
+    pub descending: bool,
+    /// Whether nulls precede all values.
+    pub nulls_first: bool,
 }
 
 impl KeyOrder {
@@ -65,7 +81,8 @@ fn locate(hash: u64, words: usize) -> (usize, u64) {
     ((((mixed >> 32) * words as u64) >> 32) as usize, bits)
 }
 
-pub(super) async fn build_bloom_filter(
+/// Returns the words of a Bloom filter that contains the keys of all rows.
+pub async fn build_bloom_filter(
     mut input: SendableRecordBatchStream,
     keys: usize,
     schema: SchemaRef,
@@ -83,7 +100,8 @@ pub(super) async fn build_bloom_filter(
     Ok(RecordBatch::try_new(schema, vec![Arc::new(UInt64Array::from(words))])?)
 }
 
-pub(super) fn apply_bloom_filter(filter: &RecordBatch, keys: &[ArrayRef], rows: RecordBatch) -> Result<RecordBatch> {
+/// Returns the rows whose keys may be in the filter.
+pub fn apply_bloom_filter(filter: &RecordBatch, keys: &[ArrayRef], rows: RecordBatch) -> Result<RecordBatch> {
     let words = filter.column(0).as_primitive::<UInt64Type>().values();
     if words.is_empty() {
         return Ok(rows);
@@ -97,7 +115,7 @@ pub(super) fn apply_bloom_filter(filter: &RecordBatch, keys: &[ArrayRef], rows: 
 }
 
 /// Returns about one of every `step` rows. `position` carries the state from one batch to the next.
-pub(super) fn sample_rows(batch: &RecordBatch, step: usize, position: &mut u64) -> Result<RecordBatch> {
+pub fn sample_rows(batch: &RecordBatch, step: usize, position: &mut u64) -> Result<RecordBatch> {
     let limit = u64::MAX / step.max(1) as u64;
     let selected = BooleanBuffer::collect_bool(batch.num_rows(), |_| {
         *position = position.wrapping_add(GOLDEN_RATIO);
@@ -107,7 +125,7 @@ pub(super) fn sample_rows(batch: &RecordBatch, step: usize, position: &mut u64) 
 }
 
 /// Returns the first key of every range but the first. The order of the sample's rows does not affect them.
-pub(super) fn find_bounds(sample: RecordBatch, order: &[KeyOrder], ranges: usize) -> Result<RecordBatch> {
+pub fn find_bounds(sample: RecordBatch, order: &[KeyOrder], ranges: usize) -> Result<RecordBatch> {
     if sample.num_rows() == 0 {
         return Ok(sample);
     }
@@ -120,7 +138,7 @@ pub(super) fn find_bounds(sample: RecordBatch, order: &[KeyOrder], ranges: usize
 }
 
 /// Returns the label of each row's range.
-pub(super) fn label_ranges(bounds: &RecordBatch, keys: &[ArrayRef], order: &[KeyOrder], labels: &[u32]) -> Result<ArrayRef> {
+pub fn label_ranges(bounds: &RecordBatch, keys: &[ArrayRef], order: &[KeyOrder], labels: &[u32]) -> Result<ArrayRef> {
     let mut comparators = Vec::new();
     for ((bound, key), order) in bounds.columns().iter().zip(keys).zip(order) {
         comparators.push(make_comparator(bound, key, order.options())?);
@@ -134,7 +152,7 @@ pub(super) fn label_ranges(bounds: &RecordBatch, keys: &[ArrayRef], order: &[Key
 }
 
 /// Returns, for each partition of a hash shuffle, the smallest number that is sent to it.
-pub(crate) fn find_partition_labels(partitions: usize) -> Result<Vec<u32>> {
+pub fn find_partition_labels(partitions: usize) -> Result<Vec<u32>> {
     let mut labels = vec![None; partitions];
     let mut numbers = 0..partitions as u32;
     while labels.contains(&None) {

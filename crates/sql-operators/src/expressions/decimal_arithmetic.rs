@@ -16,7 +16,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::BinaryExpr;
 
 /// Replaces the decimal additions, subtractions and multiplications at the root of `expr`.
-pub(super) fn substitute_decimal_arithmetic(expr: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
+pub(crate) fn substitute_decimal_arithmetic(expr: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
     let is_arithmetic = |binary: &&BinaryExpr| matches!(binary.op(), Operator::Plus | Operator::Minus | Operator::Multiply);
     let Some(binary) = expr.downcast_ref::<BinaryExpr>().filter(is_arithmetic) else { return Ok(Arc::clone(expr)) };
     let field = expr.return_field(schema)?;
