@@ -11,7 +11,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 
 use datafusion::common::{DataFusionError, Result};
 
-use crate::spill_space::{Segment, SpillSpace};
+use crate::spill_file::{Segment, SpillSpace};
 
 /// The number of sorts that share the memory.
 const LIVE_SORTS: usize = 4;
@@ -117,7 +117,7 @@ impl RecordSorter {
             if let Some(space) = &self.space
                 && (shared_file.is_some() || records.peek().is_some())
             {
-                let file = shared_file.map_or_else(|| space.create_file(), Ok)?;
+                let file = shared_file.map_or_else(|| space.disk.create_file(), Ok)?;
                 sorted.runs.push(file.append(|out| Ok(sorted.buffer.drain(..).try_for_each(|record| record.encode(out))?))?);
                 shared_file = Some(file);
             }

@@ -6,7 +6,8 @@
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::datatypes::UInt64Type;
-use datafusion::common::Result;
+use datafusion::common::{Result, internal_datafusion_err};
+use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use sheaf_data_formats::columns::batches::max_batch_bytes;
 use sheaf_data_formats::types::{self, ColumnSpec};
@@ -16,8 +17,7 @@ use sheaf_data_storage::stores::StoreRegistry;
 use super::bucket::external_error;
 use super::bucket_spill::{BucketBuffer, BucketRows};
 use super::commit_markers::CommitMarker;
-use super::external_sort::ExternalSort;
-use crate::sink::sort_by_hash_prefix;
+use crate::sink::{RowOrdering, sort_by_hash_prefix};
 
 /// The output that a query writes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ impl BucketOutput {
     pub(crate) async fn write(
         &self,
         stores: &StoreRegistry,
-        sort: &ExternalSort,
+        ordering: &RowOrdering,
         buffer: &mut BucketBuffer,
         groups: &[u32],
     ) -> Result<CommitMarker> {
@@ -50,24 +50,19 @@ impl BucketOutput {
                 BucketRows::InMemory(mut rows) => {
                     let routes = rows.remove_column(rows.num_columns() - 1);
                     let prefixes = routes.as_primitive::<UInt64Type>().values();
-                    sort_by_hash_prefix(&rows, prefixes, &sort.ordering).map_err(external_error)?
+                    sort_by_hash_prefix(&rows, prefixes, ordering).map_err(external_error)?
                 }
                 BucketRows::Spilled(segments) => {
-                    let mut merger = sort.sort(&segments).await?;
-                    let mut pending = Vec::new();
-                    let mut pending_bytes = 0;
-                    while let Some(rows) = merger.next_rows()? {
-                        pending_bytes += measure_rows(&rows.batch);
-                        pending.push(rows.batch);
-                        let row_count: usize = pending.iter().map(RecordBatch::num_rows).sum();
-                        if row_count > self.batch_rows || pending_bytes > max_batch_bytes(sort.schema.fields().len()) {
-                            let mut rows = concat_batches(&sort.schema, &std::mem::take(&mut pending))?;
-                            has_flushed |= self.push_full_batches(&mut writer, &mut rows).await?;
-                            pending_bytes = measure_rows(&rows);
-                            pending.push(rows);
+                    let mut sorted = buffer.sort_spilled(segments, ordering).await?;
+                    let mut pending: Option<RecordBatch> = None;
+                    while let Some(mut rows) = sorted.try_next().await? {
+                        if let Some(earlier) = pending {
+                            rows = concat_batches(rows.schema_ref(), [&earlier, &rows])?;
                         }
+                        has_flushed |= self.push_full_batches(&mut writer, &mut rows).await?;
+                        pending = Some(rows);
                     }
-                    concat_batches(&sort.schema, &pending)?
+                    pending.ok_or_else(|| internal_datafusion_err!("a spilled bucket has no rows"))?
                 }
             };
             has_flushed |= self.push_full_batches(&mut writer, &mut last_rows).await?;

@@ -4,5 +4,4 @@ pub mod bucket;
 pub mod bucket_output;
 mod bucket_spill;
 pub mod commit_markers;
-mod external_sort;
 pub mod shard_writer;

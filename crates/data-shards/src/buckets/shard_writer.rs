@@ -19,20 +19,20 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryRese
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::execution_plan::EmissionType;
-use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_sql_core::unary;
 use sheaf_sql_core::unary::unknown_partitioning;
+use sheaf_sql_spill::spill_file::SpillDisk;
 
 use super::bucket::external_error;
 use super::bucket_output::BucketOutput;
-use super::bucket_spill::{BucketBuffer, BucketRows};
+use super::bucket_spill::{BucketBuffer, BucketRows, MAX_SORT_BYTES};
 use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
-use super::external_sort::{ExternalSort, MAX_SORT_BYTES, RunMerger};
 use crate::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
 
 /// The size in bytes at which a bucket continues in a new file, regardless of the available memory.
@@ -121,8 +121,9 @@ impl ExecutionPlan for ShardsExec {
             DataFusionError::Internal("no object stores are configured in this process to write shards to".to_owned())
         })?;
         let memory = MemoryConsumer::new(format!("shards[{partition}]")).with_can_spill(true).register(context.memory_pool());
+        let disk = SpillDisk::new(&context, &self.metrics, partition);
         let writer = PartitionWriter { stores: StoreRegistry::clone(&stores), options: self.options.clone(), memory, context };
-        let output = futures::stream::once(writer.write(input, MetricBuilder::new(&self.metrics).spilled_bytes(partition)));
+        let output = stream::once(writer.write(input, disk));
         Ok(Box::pin(RecordBatchStreamAdapter::new(output_schema(), output)))
     }
 }
@@ -137,7 +138,7 @@ struct PartitionWriter {
 
 impl PartitionWriter {
     /// Buffers all input rows, and then writes and commits each bucket that is not committed yet.
-    async fn write(self, mut input: SendableRecordBatchStream, spilled_bytes: Count) -> Result<RecordBatch> {
+    async fn write(self, mut input: SendableRecordBatchStream, disk: SpillDisk) -> Result<RecordBatch> {
         let Self { stores, options, memory, context } = self;
         let markers = CommitMarkerStore::new(&stores, &options.output_dir);
         let committed = markers.committed_buckets().await.map_err(external_error)?;
@@ -145,15 +146,12 @@ impl PartitionWriter {
             MemoryLimit::Finite(bytes) => bytes,
             MemoryLimit::Infinite | MemoryLimit::Unknown => MAX_SORT_BYTES,
         };
-        let disk = Arc::clone(&context.runtime_env().disk_manager);
-        let schema = Arc::new(Schema::new(input.schema().fields()[..input.schema().fields().len() - 1].to_vec()));
-        let mut buffer = BucketBuffer::new(input.schema(), memory, budget, Arc::clone(&disk));
+        let mut buffer = BucketBuffer::new(input.schema(), memory, budget, disk);
         while let Some(batch) = input.next().await {
             buffer.add(batch?)?;
         }
         // An exhausted input may still hold memory.
         drop(input);
-        let sort = ExternalSort { schema, ordering: options.ordering.clone(), budget, disk };
         let (mut buckets, mut rows) = (Vec::new(), Vec::new());
         let partition_bits = options.output.as_ref().map_or(0, |output| output.partition_bits);
         let mut groups_by_bucket: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
@@ -165,14 +163,13 @@ impl PartitionWriter {
                 continue;
             }
             let marker = match &options.output {
-                Some(output) => output.write(&stores, &sort, &mut buffer, &groups).await?,
-                None => write_bucket(&stores, &options, &sort, bucket, buffer.take_bucket(bucket)?).await?,
+                Some(output) => output.write(&stores, &options.ordering, &mut buffer, &groups).await?,
+                None => write_bucket(&stores, &options, &mut buffer, bucket).await?,
             };
             markers.commit(&marker).await.map_err(external_error)?;
             buckets.push(bucket);
             rows.push(marker.rows());
         }
-        spilled_bytes.add(buffer.spilled_bytes);
         Ok(RecordBatch::try_new(output_schema(), vec![Arc::new(UInt32Array::from(buckets)), Arc::new(UInt64Array::from(rows))])?)
     }
 }
@@ -181,15 +178,15 @@ impl PartitionWriter {
 async fn write_bucket(
     stores: &StoreRegistry,
     options: &ShardWriterOptions,
-    sort: &ExternalSort,
+    buffer: &mut BucketBuffer,
     bucket: u32,
-    rows: BucketRows,
 ) -> Result<CommitMarker> {
-    // A bucket in memory is sorted at once. A spilled one arrives in pieces from the merger of an external sort.
-    let (row_count, mut next_rows, mut merger) = match rows {
+    // A bucket in memory is sorted at once. A spilled one arrives in pieces from an external sort.
+    let (row_count, mut sorted) = match buffer.take_bucket(bucket)? {
         BucketRows::InMemory(mut batch) => {
             batch.remove_column(batch.num_columns() - 1);
-            (batch.num_rows(), Some(SortedRows::sort(batch, &options.ordering).map_err(external_error)?), None)
+            let rows = SortedRows::sort(batch, &options.ordering).map_err(external_error)?;
+            (rows.num_rows(), stream::iter([Ok(rows)]).boxed())
         }
         // If a query was wrongly estimated to be small, the distributed plan is faster than an external sort in one
         // task.
@@ -198,12 +195,12 @@ async fn write_bucket(
         }
         BucketRows::Spilled(segments) => {
             let row_count: usize = segments.iter().map(|segment| segment.rows).sum();
-            let mut merger = sort.sort(&segments).await?;
-            (row_count, merger.next_rows()?, Some(merger))
+            let batches = buffer.sort_spilled(segments, &options.ordering).await?;
+            (row_count, batches.map(|batch| SortedRows::from_sorted(batch?, &options.ordering).map_err(external_error)).boxed())
         }
     };
     // A file is encoded in memory before it is stored.
-    let file_bytes = (sort.budget / 8).min(MAX_FILE_BYTES);
+    let file_bytes = (buffer.budget / 8).min(MAX_FILE_BYTES);
     let layout = BucketLayout {
         ordering: options.ordering.clone(),
         shard_rows: options.shard_rows as usize,
@@ -211,7 +208,7 @@ async fn write_bucket(
         target_file_bytes: file_bytes,
     };
     let (mut encoder, mut files) = (BucketEncoder::new(layout, row_count), Vec::new());
-    while let Some(rows) = next_rows {
+    while let Some(rows) = sorted.try_next().await? {
         for file in encoder.push(rows).map_err(external_error)? {
             let name = file.name(bucket as usize);
             let location = stores.canonical(&format!("{}/{name}", options.output_dir)).map_err(external_error)?;
@@ -219,7 +216,6 @@ async fn write_bucket(
             stores.put_with_block_checksums(&location, file.bytes.into()).await.map_err(external_error)?;
         }
         tokio::task::yield_now().await;
-        next_rows = merger.as_mut().map_or(Ok(None), RunMerger::next_rows)?;
     }
     Ok(CommitMarker {
         bucket,

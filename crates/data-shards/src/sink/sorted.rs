@@ -8,11 +8,13 @@ use std::cmp::Ordering;
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::buffer::ScalarBuffer;
-use arrow::compute::{concat_batches, interleave_record_batch};
+use arrow::compute::concat_batches;
+use datafusion::common::{DataFusionError, Result as QueryResult};
 use sheaf_data_formats::columns::gather::take_rows;
 use sheaf_data_formats::columns::rowid::RowValues;
 use sheaf_data_storage::error::DataError;
 use sheaf_numeric::hash::ValueHasher;
+use sheaf_sql_spill::external_sort::{RowComparison, RowOrder};
 
 use super::{RowOrdering, sink_error, sort_hashes};
 
@@ -71,42 +73,6 @@ impl SortedRows {
         Ok(Self { batch, bucket_hashes: buckets, sort_hashes: row_hashes })
     }
 
-    /// Performs one step of a k-way merge, given the next rows of each run.
-    ///
-    /// Removes and returns all rows that no later row of any run can precede. At least one of `heads` is empty
-    /// afterwards, and the caller must refill or drop it before the next step. There must be at least one head, and
-    /// each must have rows.
-    pub fn merge_step(heads: &mut [Self]) -> Result<Self, DataError> {
-        let mut emitted_row_counts = Vec::with_capacity(heads.len());
-        // The rows to emit, as `(run, row)` pairs.
-        let mut order: Vec<(usize, usize)> = Vec::new();
-        {
-            let mut comparator = RowComparator::new(heads)?;
-            let last_rows = heads.iter().enumerate().map(|(run, head)| (run, head.num_rows() - 1));
-            // No row after the smallest of the heads' last rows is safe to emit yet.
-            let bound =
-                last_rows.min_by(|a, b| comparator.compare(*a, *b)).ok_or_else(|| sink_error("there are no runs to merge"))?;
-            for (run, head) in heads.iter().enumerate() {
-                let previous_len = order.len();
-                order
-                    .extend((0..head.num_rows()).map(|row| (run, row)).take_while(|row| comparator.compare(*row, bound).is_le()));
-                emitted_row_counts.push(order.len() - previous_len);
-            }
-            // The stable sort finds the ascending runs and merges them.
-            order.sort_by(|a, b| comparator.compare(*a, *b));
-        }
-        let batches: Vec<&RecordBatch> = heads.iter().map(|head| &head.batch).collect();
-        let merged = Self {
-            batch: interleave_record_batch(&batches, &order).map_err(sink_error)?,
-            bucket_hashes: order.iter().map(|(run, row)| heads[*run].bucket_hashes[*row]).collect(),
-            sort_hashes: order.iter().map(|(run, row)| heads[*run].sort_hashes[*row]).collect(),
-        };
-        for (head, emitted_row_counts) in heads.iter_mut().zip(emitted_row_counts) {
-            *head = head.slice(emitted_row_counts, head.num_rows() - emitted_row_counts);
-        }
-        Ok(merged)
-    }
-
     /// Returns the number of rows.
     pub fn num_rows(&self) -> usize {
         self.batch.num_rows()
@@ -124,6 +90,23 @@ impl SortedRows {
             bucket_hashes: self.bucket_hashes.iter().chain(other.bucket_hashes.iter()).copied().collect(),
             sort_hashes: self.sort_hashes.iter().chain(other.sort_hashes.iter()).copied().collect(),
         })
+    }
+}
+
+impl RowOrder for RowOrdering {
+    fn sort(&self, rows: &RecordBatch) -> QueryResult<UInt32Array> {
+        let order = SortedRows::from_sorted(rows.clone(), self).and_then(|unsorted| unsorted.find_order());
+        order.map_err(|error| DataFusionError::External(Box::new(error)))
+    }
+
+    fn compare<'a>(&'a self, left: &'a RecordBatch, right: &'a RecordBatch) -> QueryResult<RowComparison<'a>> {
+        // Only the rows that are compared are hashed.
+        let compare = move |left_row, right_row| -> Result<Ordering, DataError> {
+            let left = SortedRows::from_sorted(left.slice(left_row, 1), self)?;
+            let right = SortedRows::from_sorted(right.slice(right_row, 1), self)?;
+            Ok(RowComparator::new(&[left, right])?.compare((0, 0), (1, 0)))
+        };
+        Ok(Box::new(move |left, right| compare(left, right).map_err(|error| DataFusionError::External(Box::new(error)))))
     }
 }
 

@@ -9,12 +9,11 @@ use arrow::array::RecordBatch;
 use datafusion::common::Result;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
-use datafusion::physical_plan::metrics::SpillMetrics;
 use sheaf_sql_core::blocking::run_blocking;
-use sheaf_sql_spill::spill_space::{Segment, SpillSpace};
+use sheaf_sql_spill::spill_file::{Segment, SpillDisk, SpillSpace};
 
 use super::large_group::{Batches, LargeGroups};
-use super::partitions::{Partitioner, SpilledPartition, read_batch};
+use super::partitions::{Partitioner, SpilledPartition};
 use super::spec::{AggregateSpec, InputRows};
 use super::splitting::slice_batch;
 use super::table::GroupTable;
@@ -46,7 +45,7 @@ impl Aggregator {
         spec: &Arc<AggregateSpec>,
         is_partial: bool,
         context: Arc<TaskContext>,
-        metrics: SpillMetrics,
+        disk: SpillDisk,
     ) -> Result<Self> {
         let pool = context.memory_pool();
         let limit = if let MemoryLimit::Finite(bytes) = pool.memory_limit() { bytes } else { usize::MAX };
@@ -57,7 +56,7 @@ impl Aggregator {
             bypassed_rows: 0,
             partitioner: None,
             level: 0,
-            space: SpillSpace { disk: Arc::clone(&context.runtime_env().disk_manager), metrics, memory_bytes },
+            space: SpillSpace { disk, memory_bytes },
             reservation: MemoryConsumer::new("hash aggregation").with_can_spill(true).register(pool),
             context,
         })
@@ -147,7 +146,7 @@ impl Aggregator {
 
     fn add_spilled(&mut self, batches: &[Segment]) -> Result<()> {
         for segment in batches {
-            for states in slice_batch(read_batch(segment)?, self.context.session_config().batch_size()) {
+            for states in slice_batch(segment.read_batch()?, self.context.session_config().batch_size()) {
                 let rows = self.table.spec.read_states(&states);
                 self.add(&rows)?;
             }
@@ -156,10 +155,9 @@ impl Aggregator {
     }
 
     fn deduplicate(&self, batches: &[Segment]) -> Result<Batches> {
-        let schema = read_batch(&batches[0])?.schema();
+        let schema = batches[0].read_batch()?.schema();
         let spec = Arc::new(AggregateSpec::try_new(schema.fields(), &[], &schema)?);
-        let mut distinct =
-            Self::try_new(&spec, /* is_partial */ false, Arc::clone(&self.context), self.space.metrics.clone())?;
+        let mut distinct = Self::try_new(&spec, /* is_partial */ false, Arc::clone(&self.context), self.space.disk.clone())?;
         // A second consumer would halve the share of the pool.
         distinct.reservation = self.reservation.new_empty();
         distinct.add_spilled(batches)?;

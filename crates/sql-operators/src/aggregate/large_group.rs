@@ -17,11 +17,10 @@ use sheaf_sql_functions::aggregates::min_max_total_order::{from_sort_key, to_sor
 use sheaf_sql_functions::aggregates::percentile_cont::PercentileAccumulator;
 use sheaf_sql_functions::aggregates::spark::read_item;
 use sheaf_sql_spill::record_sort::RecordSorter;
-use sheaf_sql_spill::spill_space::{Segment, SpillSpace};
+use sheaf_sql_spill::spill_file::{Segment, SpillSpace};
 
 use super::collector::{CollectingCall, Reduction, concat_arrays, create_accumulator, flatten_lists};
 use super::group_keys::GroupKeys;
-use super::partitions::{read_batch, write_batch};
 use super::spec::{AggregateSpec, CallSpec, StateGrowth, create_multiset};
 
 pub(super) type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
@@ -49,7 +48,7 @@ impl LargeGroups<'_> {
         while results.len() < keys.group_count().max(1) {
             let current = results.len();
             results.push(self.evaluate_group(batches.iter().map(|segment| {
-                let states = read_batch(segment)?;
+                let states = segment.read_batch()?;
                 let groups = keys.intern(&states.columns()[..self.spec.keys.len()], states.num_rows())?;
                 let is_current: Vec<bool> = groups.into_iter().map(|group| group == current).collect();
                 Ok(filter_record_batch(&states, &BooleanArray::from(is_current))?)
@@ -63,7 +62,7 @@ impl LargeGroups<'_> {
     }
 
     fn evaluate_group(&self, batches: impl Iterator<Item = Result<RecordBatch>>) -> Result<Vec<ArrayRef>> {
-        let file = self.space.create_file()?;
+        let file = self.space.disk.create_file()?;
         let create_state = |call: &CallSpec| match call.growth.is_reducible() {
             true => Ok(LargeState::OnDisk(Vec::new())),
             false => create_accumulator(&call.function, self.spec.is_grouped()).map(LargeState::InMemory),
@@ -77,7 +76,7 @@ impl LargeGroups<'_> {
                     LargeState::InMemory(accumulator) => accumulator.merge_batch(columns, &vec![0; batch.num_rows()], 1)?,
                     LargeState::OnDisk(segments) => {
                         let values = columns[0].as_list_opt::<i32>().map_or_else(|| Arc::clone(&columns[0]), flatten_lists);
-                        segments.push(write_batch(&file, &RecordBatch::try_from_iter_with_nullable([("value", values, true)])?)?);
+                        segments.push(file.append_batch(&RecordBatch::try_from_iter_with_nullable([("value", values, true)])?)?);
                     }
                 }
             }
@@ -108,7 +107,7 @@ impl LargeGroups<'_> {
     fn reduce(&self, call: &CallSpec, segments: Vec<Segment>) -> Result<ArrayRef> {
         let batches: Batches = match &call.growth {
             StateGrowth::Values(call) if call.is_distinct => (self.deduplicate)(&segments)?,
-            _ => Box::new(segments.into_iter().map(|segment| read_batch(&segment))),
+            _ => Box::new(segments.into_iter().map(|segment| segment.read_batch())),
         };
         // Sorts take the memory that other operators leave, and then only make shorter runs.
         let mut space = self.space.clone();

@@ -31,8 +31,7 @@ use datafusion::physical_plan::aggregates::{
 };
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::filter::batch_filter;
-use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet, SpillMetrics, Time};
-use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet, Time};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, InputOrderMode, PlanProperties};
@@ -41,6 +40,7 @@ use futures::{StreamExt, TryStreamExt};
 use sheaf_sql_core::blocking::run_blocking;
 use sheaf_sql_core::plan_rewriting::column_index;
 use sheaf_sql_core::unary;
+use sheaf_sql_spill::spill_file::SpillDisk;
 
 use crate::expressions::decimal_arithmetic::substitute_decimal_arithmetic;
 use aggregator::Aggregator;
@@ -108,14 +108,6 @@ impl HashAggregateExec {
     fn speed_up_decimals(&mut self) -> Result<()> {
         for argument in self.arguments.iter_mut().flatten() {
             *argument = substitute_decimal_arithmetic(argument, &self.input.schema())?;
-        }
-        // The common subexpressions of the arguments are in a projection.
-        if let Some(projection) = self.input.downcast_ref::<ProjectionExec>() {
-            let mut outputs = projection.expr().to_vec();
-            for output in &mut outputs {
-                output.expr = substitute_decimal_arithmetic(&output.expr, &projection.input().schema())?;
-            }
-            self.input = Arc::new(ProjectionExec::try_new(outputs, Arc::clone(projection.input()))?);
         }
         Ok(())
     }
@@ -199,8 +191,8 @@ impl HashAggregateExec {
         time: Time,
     ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let is_partial = self.original.mode().output_mode() == AggregateOutputMode::Partial;
-        let spills = SpillMetrics::new(&self.metrics, partition);
-        let mut aggregator = Some(Aggregator::try_new(&self.spec, is_partial, Arc::clone(&context), spills)?);
+        let disk = SpillDisk::new(&context, &self.metrics, partition);
+        let mut aggregator = Some(Aggregator::try_new(&self.spec, is_partial, Arc::clone(&context), disk)?);
         let input = self.input.execute(partition, Arc::clone(&context))?;
         let mut has_rows = false;
 

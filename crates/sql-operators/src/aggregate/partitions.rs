@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
-use arrow::ipc::reader::StreamReader;
-use arrow::ipc::writer::StreamWriter;
+use datafusion::common::Result;
 use datafusion::common::hash_utils::{RandomState, create_hashes};
-use datafusion::common::{Result, internal_datafusion_err};
 use sheaf_sql_functions::values::column_words::mix_word;
 use sheaf_sql_functions::values::sort_keys::normalize_floats;
-use sheaf_sql_spill::spill_space::{Segment, SegmentFile, SpillSpace};
+use sheaf_sql_spill::spill_file::{Segment, SpillFile, SpillSpace};
 
 use super::splitting::{measure_columns, slice_batch};
 
@@ -21,19 +19,6 @@ const HOT_PARTITION: usize = 1 << LEVEL_BITS;
 /// The number of rows that the state of a hot key takes at least.
 const MIN_HOT_ROWS: usize = 64;
 const MAX_BUFFER_BYTES: usize = 8 << 20;
-
-pub(super) fn write_batch(file: &Arc<SegmentFile>, batch: &RecordBatch) -> Result<Segment> {
-    file.append(|out| {
-        let mut writer = StreamWriter::try_new(out, batch.schema_ref())?;
-        writer.write(batch)?;
-        Ok(writer.finish()?)
-    })
-}
-
-pub(super) fn read_batch(segment: &Segment) -> Result<RecordBatch> {
-    let batch = StreamReader::try_new(segment.open(1 << 12), None)?.next().transpose()?;
-    batch.ok_or_else(|| internal_datafusion_err!("a spill file is truncated"))
-}
 
 /// All partial states of some keys.
 #[derive(Clone, Default)]
@@ -47,7 +32,7 @@ pub(super) struct SpilledPartition {
 }
 
 pub(super) struct Partitioner {
-    file: Arc<SegmentFile>,
+    file: Arc<SpillFile>,
     key_count: usize,
     level: u32,
     /// Isolating a hot key at once saves writing its values again at each level.
@@ -64,7 +49,7 @@ impl Partitioner {
         let hashes = hash_keys(sample, key_count)?;
         let longest_run = hashes.chunk_by(|a, b| a == b).max_by_key(|run| run.len());
         Ok(Self {
-            file: space.create_file()?,
+            file: space.disk.create_file()?,
             key_count,
             level,
             hot_hash: longest_run.filter(|run| run.len() >= MIN_HOT_ROWS).map(|run| run[0]),
@@ -103,7 +88,7 @@ impl Partitioner {
             partition_rows[index].push(row as u32);
         }
         for (partition, rows) in self.partitions.iter_mut().zip(partition_rows).filter(|(_, rows)| !rows.is_empty()) {
-            partition.batches.push(write_batch(&self.file, &take_record_batch(&states, &UInt32Array::from(rows))?)?);
+            partition.batches.push(self.file.append_batch(&take_record_batch(&states, &UInt32Array::from(rows))?)?);
         }
         Ok(())
     }

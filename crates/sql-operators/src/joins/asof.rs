@@ -15,9 +15,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use sheaf_sql_core::plan_rewriting::window_function_name;
 use sheaf_sql_core::unary;
 use sheaf_sql_functions::windows::asof_value::{NAME, find_partners};
-use sheaf_sql_spill::measure::count_allowed_copies;
-
-use crate::sort::buffer::compact_views;
+use sheaf_sql_spill::measure::{compact_views, count_allowed_copies};
 
 /// Returns the streaming operator for a window of `asof_value` calls.
 pub(crate) fn substitute_asof_window(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
@@ -67,7 +65,7 @@ impl AsofExec {
             _ => find_partners(is_left, partition(keys)?.ranges()),
         };
         if let Some(row) = (0..rows).rfind(|row| !is_left.value(*row)) {
-            *last_right_row = operands.iter().map(|operand| compact_views(&operand.slice(row, 1))).collect();
+            *last_right_row = operands.iter().map(|operand| compact_views(&operand.slice(row, 1))).collect::<Result<_>>()?;
         }
 
         let (schema, values) = (self.schema(), values.to_vec());

@@ -8,7 +8,6 @@ use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::common::{Result, exec_err};
 use datafusion::datasource::memory::MemorySourceConfig;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -21,6 +20,7 @@ use futures::stream::{self, Fuse};
 use futures::{StreamExt, TryStreamExt};
 use sheaf_data_formats::columns::batches::{canonical_values, cast_strict};
 use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_spill::measure::measure_batch;
 
 use super::spec::RecursionSpec;
 
@@ -73,7 +73,7 @@ impl BufferedRows {
     }
 
     fn push(&mut self, batch: RecordBatch) -> Result<()> {
-        self.memory.try_grow(get_record_batch_memory_size(&batch))?;
+        self.memory.try_grow(measure_batch(&batch))?;
         self.batches.push(batch);
         Ok(())
     }
@@ -126,7 +126,7 @@ impl IterationState {
         while bytes < MIN_BATCH_BYTES
             && let Some(batch) = self.running.try_next().await?
         {
-            bytes += batch.get_array_memory_size();
+            bytes += measure_batch(&batch);
             batches.push(batch);
         }
         Ok(batches.first().map(|first| concat_batches(first.schema_ref(), &batches)).transpose()?)

@@ -103,14 +103,14 @@ impl KeyProjection {
 }
 
 /// Compares the rows of two batches. A key costs nothing until two rows tie in all keys before it.
-pub(crate) struct RowComparator<'a> {
-    left: &'a [KeyColumn],
-    right: &'a [KeyColumn],
+pub(crate) struct RowComparator {
+    left: Vec<KeyColumn>,
+    right: Vec<KeyColumn>,
     comparators: Vec<DynComparator>,
 }
 
-impl<'a> RowComparator<'a> {
-    pub(crate) fn new(left: &'a [KeyColumn], right: &'a [KeyColumn]) -> Self {
+impl RowComparator {
+    pub(crate) fn new(left: Vec<KeyColumn>, right: Vec<KeyColumn>) -> Self {
         Self { left, right, comparators: Vec::new() }
     }
 

@@ -4,31 +4,30 @@
 //! batch, and merges the batches. This operator sorts all rows that fit in memory at once, and reads a key only for the rows
 //! that tie in the keys before it.
 
-pub(crate) mod buffer;
-mod external;
 pub(crate) mod keys;
 pub(crate) mod permutation;
 
 use std::fmt;
 use std::sync::Arc;
 
+use arrow::array::{RecordBatch, UInt32Array};
 use datafusion::common::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::LexOrdering;
 use datafusion::physical_plan::coop::make_cooperative;
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet, SpillMetrics};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties, SpillManager,
-};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
 use sheaf_data_formats::columns::batches::new_batch;
 use sheaf_sql_core::unary;
+use sheaf_sql_spill::external_sort::{ExternalSorter, RowComparison, RowOrder};
+use sheaf_sql_spill::row_buffer::RowBuffer;
+use sheaf_sql_spill::spill_file::SpillDisk;
 
-use buffer::RowBuffer;
-use external::ExternalSorter;
-use keys::{KeyProjection, SortKey};
+use keys::{KeyProjection, RowComparator, SortKey, key_columns};
+use permutation::Permutation;
 
 /// Returns the replacement for a sort, unless that has a limit or its input is already sorted.
 pub(crate) fn substitute_sort(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
@@ -38,7 +37,7 @@ pub(crate) fn substitute_sort(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Ar
         return Ok(None);
     }
     let mut projection = KeyProjection::new(sort.input());
-    let keys = projection.add_order(&order)?.into();
+    let keys = Arc::new(KeyOrder(projection.add_order(&order)?));
     let properties = Arc::clone(node.properties());
     Ok(Some(Arc::new(RadixSortExec {
         input: projection.finish()?,
@@ -49,12 +48,27 @@ pub(crate) fn substitute_sort(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Ar
     })))
 }
 
+/// The order of rows by some of their columns.
+#[derive(Debug)]
+struct KeyOrder(Vec<SortKey>);
+
+impl RowOrder for KeyOrder {
+    fn sort(&self, rows: &RecordBatch) -> Result<UInt32Array> {
+        Ok(Permutation::sort(rows.num_rows(), &key_columns(&self.0, rows)?)?.into_indices())
+    }
+
+    fn compare<'a>(&'a self, left: &'a RecordBatch, right: &'a RecordBatch) -> Result<RowComparison<'a>> {
+        let mut comparator = RowComparator::new(key_columns(&self.0, left)?, key_columns(&self.0, right)?);
+        Ok(Box::new(move |left_row, right_row| comparator.compare(left_row, right_row)))
+    }
+}
+
 #[derive(Debug, Clone)]
 struct RadixSortExec {
     /// The columns of the output, followed by the computed keys.
     input: Arc<dyn ExecutionPlan>,
     order: LexOrdering,
-    keys: Arc<[SortKey]>,
+    keys: Arc<KeyOrder>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -84,9 +98,9 @@ impl ExecutionPlan for RadixSortExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let buffer = RowBuffer::new("sort", self.input.schema(), &context);
-        let spills = SpillManager::new(context.runtime_env(), SpillMetrics::new(&self.metrics, partition), self.input.schema());
-        let sorter = ExternalSorter::new(Arc::clone(&self.keys), buffer, spills, context.session_config().batch_size());
-        let sorted = stream::once(sorter.sort(self.input.execute(partition, context)?)).try_flatten();
+        let disk = SpillDisk::new(&context, &self.metrics, partition);
+        let sorter = ExternalSorter::new(Arc::<KeyOrder>::clone(&self.keys), buffer, disk, context.session_config().batch_size());
+        let sorted = stream::once(sorter.sort(self.input.execute(partition, context)?.boxed())).try_flatten();
 
         let schema = self.schema();
         let rows = sorted.map(move |batch| {

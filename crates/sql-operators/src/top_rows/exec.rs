@@ -10,19 +10,20 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::{Distribution, EquivalenceProperties};
 use datafusion::physical_plan::coop::make_cooperative;
 use datafusion::physical_plan::execution_plan::EmissionType;
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet, SpillMetrics};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, InputDistributionRequirements,
-    PlanProperties, SpillManager, StatisticsArgs,
+    PlanProperties, StatisticsArgs,
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use sheaf_data_formats::columns::batches::new_batch;
 use sheaf_sql_core::unary;
+use sheaf_sql_spill::row_buffer::RowBuffer;
+use sheaf_sql_spill::spill_file::SpillDisk;
 
 use super::reducer::Reducer;
 use super::selection::TopRowsSpec;
-use crate::sort::buffer::RowBuffer;
 use crate::sort::keys::{SortKey, select_column};
 
 /// Keeps the top rows of each key, in any order. A partial operator may keep other rows too.
@@ -102,9 +103,10 @@ impl ExecutionPlan for TopRowsExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let buffer = RowBuffer::new("top rows per key", self.input.schema(), &context);
-        let spills = SpillManager::new(context.runtime_env(), SpillMetrics::new(&self.metrics, partition), self.input.schema());
+        let disk = SpillDisk::new(&context, &self.metrics, partition);
         let batch_rows = context.session_config().batch_size();
-        let reducer = Reducer::new(Arc::clone(&self.spec), self.input.execute(partition, context)?, buffer, spills, batch_rows);
+        let reducer =
+            Reducer::new(Arc::clone(&self.spec), self.input.execute(partition, context)?.boxed(), buffer, disk, batch_rows);
         let top_rows = stream::try_unfold(reducer, Reducer::advance).map_ok(stream::iter).try_flatten();
 
         let schema = self.schema();

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
 use datafusion::common::Result;
-use datafusion::execution::SendableRecordBatchStream;
-use datafusion::execution::spill_file::SpillFile;
-use datafusion::physical_plan::SpillManager;
-use futures::TryStreamExt;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
+use sheaf_sql_spill::measure::{batch_overhead, compact_batch};
+use sheaf_sql_spill::row_buffer::{BATCH_BYTES, RowBuffer, Selection};
+use sheaf_sql_spill::spill_file::{BatchWriter, Segment, SpillDisk};
 
 use super::selection::TopRowsSpec;
-use crate::sort::buffer::{BATCH_BYTES, RowBuffer, Selection, batch_overhead, compact_batch};
 
 /// The least size of the buffer at which a partial operator reduces it.
 const MIN_REDUCED_BYTES: usize = 4 << 20;
@@ -34,30 +34,25 @@ const SCATTER_BYTES: usize = 16 << 20;
 /// The number of times that rows may be divided. The limit only matters if single rows fill the memory.
 const MAX_LEVEL: u64 = 5;
 
+type Rows = BoxStream<'static, Result<RecordBatch>>;
 type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 
 /// The state of one partition.
 pub(super) struct Reducer {
     spec: Arc<TopRowsSpec>,
-    input: Option<SendableRecordBatchStream>,
+    input: Option<Rows>,
     buffer: RowBuffer,
-    spills: SpillManager,
+    disk: SpillDisk,
     batch_rows: usize,
     /// The number of rows to return unchanged.
     rows_to_pass: usize,
     /// The files that remain to be reduced, with the number of times that their rows were divided.
-    files: Vec<(Arc<dyn SpillFile>, u64)>,
+    files: Vec<(Segment, u64)>,
 }
 
 impl Reducer {
-    pub(super) fn new(
-        spec: Arc<TopRowsSpec>,
-        input: SendableRecordBatchStream,
-        buffer: RowBuffer,
-        spills: SpillManager,
-        batch_rows: usize,
-    ) -> Self {
-        Self { spec, input: Some(input), buffer, spills, batch_rows, rows_to_pass: 0, files: Vec::new() }
+    pub(super) fn new(spec: Arc<TopRowsSpec>, input: Rows, buffer: RowBuffer, disk: SpillDisk, batch_rows: usize) -> Self {
+        Self { spec, input: Some(input), buffer, disk, batch_rows, rows_to_pass: 0, files: Vec::new() }
     }
 
     /// Returns the next part of the output, and the state for the parts after it.
@@ -75,7 +70,7 @@ impl Reducer {
             Some(input) => self.reduce_partially(input).await?,
             None => {
                 let Some((file, level)) = self.files.pop() else { return Ok(None) };
-                let input = self.spills.read_spill_as_stream_unbuffered(file, None)?;
+                let input = stream::iter(file.read_batches()?).err_into().boxed();
                 self.reduce_fully(input, level).await?
             }
         };
@@ -85,7 +80,7 @@ impl Reducer {
     }
 
     /// Returns the top rows of as much input as is worth reducing at once, and puts back the rest.
-    async fn reduce_partially(&mut self, mut input: SendableRecordBatchStream) -> Result<Selection> {
+    async fn reduce_partially(&mut self, mut input: Rows) -> Result<Selection> {
         let mut read_rows = 0;
         let mut max_bytes = MIN_REDUCED_BYTES;
         while let Some(batch) = input.try_next().await? {
@@ -112,7 +107,7 @@ impl Reducer {
     }
 
     /// Returns the top rows of all input, or no rows if it had to be spilled.
-    async fn reduce_fully(&mut self, mut input: SendableRecordBatchStream, level: u64) -> Result<Selection> {
+    async fn reduce_fully(&mut self, mut input: Rows, level: u64) -> Result<Selection> {
         while let Some(batch) = input.try_next().await? {
             if self.buffer.push(batch) {
                 continue;
@@ -138,13 +133,13 @@ impl Reducer {
     }
 
     /// Divides the buffered rows and the remaining input among new files.
-    async fn spill(&mut self, mut input: SendableRecordBatchStream, level: u64) -> Result<()> {
+    async fn spill(&mut self, mut input: Rows, level: u64) -> Result<()> {
         // With many columns, fewer files keep their batches from having only a few rows.
         let min_batch_bytes = 4 * batch_overhead(&self.buffer.schema);
         let file_bits = (SCATTER_BYTES / min_batch_bytes.max(1)).clamp(FILE_COUNTS[0], FILE_COUNTS[1]).ilog2();
         let mut files = Vec::new();
         for _ in 0..1 << file_bits {
-            files.push(self.spills.create_in_progress_file("top rows per key")?);
+            files.push(BatchWriter::new(&self.disk.create_file()?, &self.buffer.schema)?);
         }
         let mut has_ended = false;
         while !has_ended {
@@ -157,6 +152,8 @@ impl Reducer {
                 None => has_ended = true,
             }
 
+            // Rows from a file are always ready, and the task could otherwise not be canceled.
+            tokio::task::yield_now().await;
             let rows = self.buffer.take()?;
             let mut indices = vec![Vec::new(); files.len()];
             for (row, hash) in self.spec.hash_keys(&rows, level)?.into_iter().enumerate() {
@@ -165,12 +162,15 @@ impl Reducer {
             for (file, indices) in files.iter_mut().zip(indices) {
                 let selection = Selection { rows: rows.clone(), indices: UInt32Array::from(indices) };
                 for batch in selection.into_batches(self.batch_rows, BATCH_BYTES) {
-                    file.append_batch(&batch?)?;
+                    file.write(&batch?)?;
                 }
             }
         }
-        for mut file in files {
-            self.files.extend(file.finish()?.map(|file| (file, level)));
+        for file in files {
+            let segment = file.finish()?;
+            if segment.rows > 0 {
+                self.files.push((segment, level));
+            }
         }
         Ok(())
     }

@@ -4,9 +4,9 @@ use arrow::array::{BooleanBufferBuilder, RecordBatch, UInt32Array};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::{RandomState, create_hashes};
 use serde::{Deserialize, Serialize};
+use sheaf_sql_spill::row_buffer::{RowBuffer, Selection};
 
 use super::candidates::keep_candidates;
-use crate::sort::buffer::{RowBuffer, Selection};
 use crate::sort::keys::{KeyColumn, RowComparator, SortKey, key_columns};
 use crate::sort::permutation::Permutation;
 
@@ -109,8 +109,8 @@ impl TopRowsSpec {
 
 /// Drops all but the first row of each key, with a linear probing hash table.
 fn keep_best_rows(hashes: &[u64], keys: &[KeyColumn], order: &[KeyColumn], is_kept: &mut BooleanBufferBuilder) -> Result<()> {
-    let mut keys = RowComparator::new(keys, keys);
-    let mut order = RowComparator::new(order, order);
+    let mut keys = RowComparator::new(keys.to_vec(), keys.to_vec());
+    let mut order = RowComparator::new(order.to_vec(), order.to_vec());
     // A slot has the low half of a hash, and the best row plus one. An empty slot has zeros.
     let mut slots = vec![(0_u32, 0_u32); 2 * hashes.len()];
     for (row, hash) in hashes.iter().enumerate() {

@@ -6,7 +6,7 @@ use arrow::array::{ArrayRef, Float64Builder};
 use datafusion::common::Result;
 use sheaf_sql_functions::aggregates::hypothesis_tests::HypothesisTest;
 use sheaf_sql_spill::record_sort::RecordSorter;
-use sheaf_sql_spill::spill_space::SpillSpace;
+use sheaf_sql_spill::spill_file::SpillSpace;
 
 use super::frames::FrameBounds;
 use super::row_buffer::RowBuffer;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::{SortColumn, concat_batches, filter_record_batch, lexsort_to_indices};
 use datafusion::common::Result;
-use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::memory_pool::MemoryReservation;
+use sheaf_sql_spill::measure::measure_batch;
 
 use super::bucket_results::{BucketResults, MarkedRow};
 use super::entity_partitions::{EntitySlot, MAX_BUCKETS, MAX_ENTITIES_PER_BUCKET, PartitionedRun, concat_columns};
@@ -80,7 +80,7 @@ impl WindowInputBuffer {
             count.marked += 1;
             can_continue &= count.marked <= MAX_MARKED_ROWS;
         }
-        let (batch_bytes, marked_count) = (get_record_batch_memory_size(&rows), marked_mask.count_set_bits());
+        let (batch_bytes, marked_count) = (measure_batch(&rows), marked_mask.count_set_bits());
         // Every row costs its data, its bookkeeping and one value per argument. A marked row also costs the copies that
         // processing makes.
         self.bytes += batch_bytes + rows.num_rows() * (ROW_BYTES + spec.arguments.len() * size_of::<f64>());

@@ -4,14 +4,11 @@
 //! which they were loaded. Empty nodes are removed, but small ones are not merged.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use datafusion::common::{Result, exec_err, internal_err};
-use datafusion::execution::spill_file::SpillFile;
-use sheaf_sql_spill::spill_file::local_path;
+use sheaf_sql_spill::spill_file::SpillFile;
 
 use super::resources::WindowResources;
 
@@ -258,8 +255,7 @@ struct LeafStore {
     resident_bytes: usize,
     /// The size of the slots and the inner nodes.
     index_bytes: usize,
-    /// The open file, with the handle that removes it.
-    file: Option<(File, Arc<dyn SpillFile>)>,
+    file: Option<Arc<SpillFile>>,
     file_bytes: usize,
 }
 
@@ -298,9 +294,9 @@ impl LeafStore {
 
         let slot = &mut self.slots[index];
         slot.leaf = Leaf { entries: vec![[0; 16]; slot.stored_entries], items: vec![0; slot.stored_item_bytes] };
-        if let Some((file, _)) = &self.file {
-            file.read_exact_at(&mut slot.leaf.items, slot.extent.start as u64)?;
-            file.read_exact_at(slot.leaf.entries.as_flattened_mut(), (slot.extent.start + slot.stored_item_bytes) as u64)?;
+        if let Some(file) = &self.file {
+            file.read_page(&mut slot.leaf.items, slot.extent.start as u64)?;
+            file.read_page(slot.leaf.entries.as_flattened_mut(), (slot.extent.start + slot.stored_item_bytes) as u64)?;
         }
         slot.is_resident = true;
         self.resident.push_back(index);
@@ -320,17 +316,12 @@ impl LeafStore {
         if leaf.used_bytes() > slot.extent.len() {
             slot.extent = self.file_bytes..self.file_bytes + leaf.used_bytes().next_power_of_two().max(LEAF_BYTES);
             self.file_bytes = slot.extent.end;
-            self.resources.metrics.spilled_bytes.add(slot.extent.len());
         }
-        let (file, handle) = match self.file.take() {
-            Some(open) => open,
-            None => {
-                let handle = self.resources.create_file()?;
-                (File::options().read(true).write(true).open(local_path(handle.as_ref())?)?, handle)
-            }
+        let file = match &self.file {
+            Some(file) => file,
+            None => self.file.insert(self.resources.disk.create_file()?),
         };
-        file.write_all_at(&[leaf.items.as_slice(), leaf.entries.as_flattened()].concat(), slot.extent.start as u64)?;
-        self.file = Some((file, handle));
+        file.write_page(&[leaf.items.as_slice(), leaf.entries.as_flattened()].concat(), slot.extent.start as u64)?;
         slot.stored_entries = leaf.entries.len();
         slot.stored_item_bytes = leaf.items.len();
         Ok(())

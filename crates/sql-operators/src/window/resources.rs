@@ -9,9 +9,8 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
 use datafusion::execution::runtime_env::RuntimeEnv;
-use datafusion::execution::spill_file::SpillFile;
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
-use sheaf_sql_spill::spill_space::SpillSpace;
+use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use sheaf_sql_spill::spill_file::{SpillDisk, SpillSpace};
 
 /// The memory that a reservation must leave free in the pool.
 const HEADROOM_BYTES: usize = 8 << 20;
@@ -22,12 +21,12 @@ pub(super) const UNRESERVED_BYTES: usize = 1 << 20;
 pub(super) struct WindowResources {
     runtime: Arc<RuntimeEnv>,
     reservation: MemoryReservation,
-    pub(super) metrics: SpillMetrics,
+    pub(super) disk: SpillDisk,
 }
 
 impl Clone for WindowResources {
     fn clone(&self) -> Self {
-        Self { runtime: Arc::clone(&self.runtime), reservation: self.reservation.new_empty(), metrics: self.metrics.clone() }
+        Self { runtime: Arc::clone(&self.runtime), reservation: self.reservation.new_empty(), disk: self.disk.clone() }
     }
 }
 
@@ -36,7 +35,7 @@ impl WindowResources {
         Self {
             runtime: context.runtime_env(),
             reservation: MemoryConsumer::new("window").register(context.memory_pool()),
-            metrics: SpillMetrics::new(metrics, partition),
+            disk: SpillDisk::new(context, metrics, partition),
         }
     }
 
@@ -60,7 +59,7 @@ impl WindowResources {
 
     /// Returns the space for a sort that ends within one computation.
     pub(super) fn sort_space(&self) -> SpillSpace {
-        SpillSpace { disk: Arc::clone(&self.runtime.disk_manager), metrics: self.metrics.clone(), memory_bytes: self.limit() / 4 }
+        SpillSpace { disk: self.disk.clone(), memory_bytes: self.limit() / 4 }
     }
 
     /// Fails if a state of `function` that cannot spill leaves no room for its result and a copy of that.
@@ -72,10 +71,5 @@ impl WindowResources {
             "`{function}` needs more than {} MiB for one window frame; use a smaller frame or partition",
             bytes >> 20
         )))
-    }
-
-    pub(super) fn create_file(&self) -> Result<Arc<dyn SpillFile>> {
-        self.metrics.spill_file_count.add(1);
-        self.runtime.disk_manager.create_tmp_file("a window")
     }
 }

@@ -8,10 +8,9 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use arrow::array::{ArrayRef, RecordBatch};
-use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::common::{Result, internal_err};
-use datafusion::execution::spill_file::SpillFile;
-use sheaf_sql_spill::spill_file::{SegmentWriter, SpillSegment};
+use sheaf_sql_spill::measure::measure_batch;
+use sheaf_sql_spill::spill_file::{Segment, SpillFile};
 
 use super::resources::WindowResources;
 
@@ -28,7 +27,7 @@ struct Page {
 
 enum StoredGroup {
     Resident(Vec<ArrayRef>),
-    Spilled(SpillSegment),
+    Spilled(Segment),
 }
 
 pub(super) struct RowBuffer {
@@ -37,7 +36,7 @@ pub(super) struct RowBuffer {
     pub(super) end: usize,
     reserved_bytes: usize,
     resources: WindowResources,
-    file: Option<Weak<dyn SpillFile>>,
+    file: Option<Weak<SpillFile>>,
     spilled_pages: usize,
 }
 
@@ -70,7 +69,7 @@ impl RowBuffer {
                 batches.push((index, RecordBatch::try_from_iter_with_nullable(columns)?));
             }
         }
-        let bytes: usize = batches.iter().map(|(_, batch)| get_record_batch_memory_size(batch)).sum();
+        let bytes: usize = batches.iter().map(|(_, batch)| measure_batch(batch)).sum();
         if self.resources.try_hold(self.reserved_bytes + bytes) {
             page.reserved_bytes = bytes;
             self.reserved_bytes += bytes;
@@ -79,16 +78,11 @@ impl RowBuffer {
 
         let file = match self.file.as_ref().and_then(Weak::upgrade) {
             Some(file) if !self.spilled_pages.is_multiple_of(FILE_PAGES) => file,
-            _ => self.resources.create_file()?,
+            _ => self.resources.disk.create_file()?,
         };
         for (index, batch) in batches {
-            let mut writer = SegmentWriter::new(&file, batch.schema_ref())?;
-            writer.write(&batch, batch.num_rows())?;
-            let segment = writer.finish()?;
-            self.resources.metrics.spilled_bytes.add(segment.bytes);
-            page.groups[index] = StoredGroup::Spilled(segment);
+            page.groups[index] = StoredGroup::Spilled(file.append_batch(&batch)?);
         }
-        self.resources.metrics.spilled_rows.add(page.rows.len());
         self.file = Some(Arc::downgrade(&file));
         self.spilled_pages += 1;
         Ok(())
@@ -118,10 +112,7 @@ impl RowBuffer {
         let page = self.find_page(row)?;
         let columns = match &page.groups[group] {
             StoredGroup::Resident(columns) => columns.clone(),
-            StoredGroup::Spilled(segment) => match segment.read()?.next() {
-                Some(batch) => batch?.columns().to_vec(),
-                None => return internal_err!("a spilled page of a window is empty"),
-            },
+            StoredGroup::Spilled(segment) => segment.read_batch()?.columns().to_vec(),
         };
         Ok((page.rows.clone(), columns))
     }

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
+use arrow::array::{Array, RecordBatch, UInt32Array};
 use arrow::compute::concat;
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use datafusion::common::Result;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
-use sheaf_data_formats::columns::batches::{COLUMN_OVERHEAD, new_batch};
+use sheaf_data_formats::columns::batches::new_batch;
 use sheaf_data_formats::columns::gather::take_rows;
-use sheaf_sql_core::bundle_schema::flat_fields;
-use sheaf_sql_spill::measure::measure_rows;
+
+use crate::measure::{batch_overhead, measure_batch};
 
 /// The size of an output batch, unless the session's batch size is reached first.
-pub(crate) const BATCH_BYTES: usize = 4 << 20;
+pub const BATCH_BYTES: usize = 4 << 20;
 /// The memory per row for a permutation or a hash table.
 const ROW_OVERHEAD: usize = 28;
 /// The size up to which a buffer accepts rows although other operators hold all memory.
@@ -22,25 +22,8 @@ const MIN_BUFFER_BYTES: usize = 1 << 20;
 /// The size at which a buffer is always full, which keeps its rows within Arrow's 32-bit offsets.
 const MAX_BUFFER_BYTES: usize = 1 << 30;
 
-/// Returns the approximate size of a batch. A slice counts only with its own rows.
-pub(super) fn measure_batch(batch: &RecordBatch) -> usize {
-    let shared_bytes = |column: &dyn Array| match column.data_type() {
-        DataType::Utf8View => column.as_string_view().total_buffer_bytes_used(),
-        DataType::BinaryView => column.as_binary_view().total_buffer_bytes_used(),
-        DataType::Dictionary(..) => column.as_any_dictionary().values().get_buffer_memory_size(),
-        _ => 0,
-    };
-    let columns = batch.columns().iter().map(|column| measure_rows(column, 0..column.len()) + shared_bytes(column.as_ref()));
-    columns.sum::<usize>() + batch_overhead(batch.schema_ref())
-}
-
-/// Returns the memory that each batch takes besides its values.
-pub(crate) fn batch_overhead(schema: &SchemaRef) -> usize {
-    flat_fields(schema).count() * COLUMN_OVERHEAD
-}
-
 /// Concatenates batches, and frees each of their columns as soon as it is copied.
-pub(super) fn concatenate(schema: &SchemaRef, batches: Vec<RecordBatch>) -> Result<RecordBatch> {
+pub(crate) fn concatenate(schema: &SchemaRef, batches: Vec<RecordBatch>) -> Result<RecordBatch> {
     if batches.is_empty() {
         return Ok(RecordBatch::new_empty(Arc::clone(schema)));
     }
@@ -55,22 +38,32 @@ pub(super) fn concatenate(schema: &SchemaRef, batches: Vec<RecordBatch>) -> Resu
 }
 
 /// Batches with a reservation for concatenating and processing them.
-pub(crate) struct RowBuffer {
-    pub(crate) schema: SchemaRef,
-    pub(crate) memory: MemoryReservation,
-    pub(crate) rows: usize,
-    pub(crate) bytes: usize,
-    pub(crate) batches: Vec<RecordBatch>,
+pub struct RowBuffer {
+    /// The schema of the batches.
+    pub schema: SchemaRef,
+    /// The reservation.
+    pub memory: MemoryReservation,
+    /// The number of buffered rows.
+    pub rows: usize,
+    /// The size of the buffered rows.
+    pub bytes: usize,
+    /// The buffered rows.
+    pub batches: Vec<RecordBatch>,
 }
 
 impl RowBuffer {
-    pub(crate) fn new(consumer: &str, schema: SchemaRef, context: &TaskContext) -> Self {
-        let memory = MemoryConsumer::new(consumer).with_can_spill(true).register(context.memory_pool());
+    /// Creates an empty buffer with its own share of a task's memory.
+    pub fn new(consumer: &str, schema: SchemaRef, context: &TaskContext) -> Self {
+        Self::with_reservation(schema, MemoryConsumer::new(consumer).with_can_spill(true).register(context.memory_pool()))
+    }
+
+    /// Creates an empty buffer that uses the share of an existing consumer.
+    pub fn with_reservation(schema: SchemaRef, memory: MemoryReservation) -> Self {
         Self { schema, memory, rows: 0, bytes: 0, batches: Vec::new() }
     }
 
     /// Adds a batch, and returns whether there is room for more.
-    pub(crate) fn push(&mut self, batch: RecordBatch) -> bool {
+    pub fn push(&mut self, batch: RecordBatch) -> bool {
         self.rows += batch.num_rows();
         self.bytes += measure_batch(&batch);
         self.batches.push(batch);
@@ -80,27 +73,29 @@ impl RowBuffer {
     }
 
     /// Removes all rows. The reservation stays until the next batch is added.
-    pub(crate) fn take(&mut self) -> Result<RecordBatch> {
+    pub fn take(&mut self) -> Result<RecordBatch> {
         self.rows = 0;
         self.bytes = 0;
         concatenate(&self.schema, std::mem::take(&mut self.batches))
     }
 
     /// Releases the memory that the result does not need, for the operators that read it.
-    pub(crate) fn shrink_to(&self, result: &Selection) {
+    pub fn shrink_to(&self, result: &Selection) {
         self.memory.resize(self.memory.size().min(measure_batch(&result.rows) + result.indices.get_buffer_memory_size()));
     }
 }
 
 /// Some rows of a batch, in the order of their indices.
-pub(crate) struct Selection {
-    pub(crate) rows: RecordBatch,
-    pub(crate) indices: UInt32Array,
+pub struct Selection {
+    /// All rows.
+    pub rows: RecordBatch,
+    /// The numbers of the selected rows.
+    pub indices: UInt32Array,
 }
 
 impl Selection {
     /// Copies the rows lazily, in batches of at most `max_rows` rows and about `bytes` bytes.
-    pub(crate) fn into_batches(self, max_rows: usize, bytes: usize) -> impl Iterator<Item = Result<RecordBatch>> {
+    pub fn into_batches(self, max_rows: usize, bytes: usize) -> impl Iterator<Item = Result<RecordBatch>> {
         let row_bytes = measure_batch(&self.rows).div_ceil(self.rows.num_rows().max(1));
         let step = (bytes.max(2 * batch_overhead(self.rows.schema_ref())) / row_bytes).clamp(1, max_rows);
         let total = self.indices.len();
@@ -109,18 +104,4 @@ impl Selection {
             Ok(take_rows(&self.rows, &indices)?)
         })
     }
-}
-
-/// Returns the column without the bytes that its string views no longer refer to.
-pub(crate) fn compact_views(column: &ArrayRef) -> ArrayRef {
-    match column.data_type() {
-        DataType::Utf8View => Arc::new(column.as_string_view().gc()),
-        DataType::BinaryView => Arc::new(column.as_binary_view().gc()),
-        _ => Arc::clone(column),
-    }
-}
-
-/// Applies [`compact_views`] to all columns.
-pub(crate) fn compact_batch(batch: &RecordBatch) -> Result<RecordBatch> {
-    new_batch(batch.schema_ref(), batch.columns().iter().map(compact_views).collect(), batch.num_rows())
 }
