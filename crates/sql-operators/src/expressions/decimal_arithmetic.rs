@@ -1,4 +1,4 @@
-//! Fast decimal arithmetic in the arguments of an aggregation.
+//! Fast decimal arithmetic in projections and in the arguments of aggregates.
 //!
 //! Arrow scales and combines every pair of values with checked 128-bit multiplications. If the values of a batch fit in 64
 //! bits, each takes one instruction and cannot overflow.

@@ -1,7 +1,8 @@
-//! Expressions with an evaluation of their own: model calls, short-circuits and timestamp arithmetic.
+//! Expressions with an evaluation of their own: model calls, short-circuits and faster arithmetic.
 
 pub(crate) mod decimal_arithmetic;
 pub mod model_source;
 pub mod models;
+pub(crate) mod projection;
 pub mod short_circuit;
-pub(crate) mod timestamp_arithmetic;
+mod timestamp_arithmetic;

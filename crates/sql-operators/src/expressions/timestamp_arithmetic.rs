@@ -3,25 +3,16 @@
 //! Adding a fixed-length interval, casting to a finer unit and casting to UTC are done with integer arithmetic.
 //! DataFusion converts every value to a calendar date, which costs more than reading it from a file.
 
-use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, make_array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type, Schema, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Literal};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use datafusion::physical_plan::projection::ProjectionExec;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{
-    ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
-};
-use futures::StreamExt;
 use sheaf_data_formats::types::UTC;
-use sheaf_sql_core::unary;
 use sheaf_sql_functions::workarounds::keep_cast;
 
 const DAY_NS: i64 = 86_400_000_000_000;
@@ -30,13 +21,9 @@ const DAY_NS: i64 = 86_400_000_000_000;
 /// years).
 const CALENDAR_SECONDS: i64 = 1_000_000_000_000;
 
-/// Returns a faster replacement for `node` if it is a projection with such a timestamp expression.
-pub(crate) fn substitute_timestamp_arithmetic(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
-    let projection = node.downcast_ref::<ProjectionExec>()?;
-    let (input, original) = (Arc::clone(projection.input()), Arc::clone(node));
-    let exprs: Vec<_> = projection.expr().iter().map(|column| Arc::clone(&column.expr)).collect();
-    let has_timestamp_arithmetic = exprs.iter().any(|expr| LinearTimestampExpr::from_expr(expr, &input.schema()).is_some());
-    has_timestamp_arithmetic.then(|| Arc::new(TimestampArithmeticExec { input, original, exprs }) as Arc<dyn ExecutionPlan>)
+/// Returns whether an expression can be evaluated with integer arithmetic.
+pub(super) fn is_timestamp_arithmetic(expr: &Arc<dyn PhysicalExpr>, schema: &Schema) -> bool {
+    LinearTimestampExpr::from_expr(expr, schema).is_some()
 }
 
 /// A timestamp expression of the form `time * factor + offset`.
@@ -115,59 +102,13 @@ impl<'e> LinearTimestampExpr<'e> {
 }
 
 /// Evaluates one projection expression, with integer arithmetic if possible.
-fn evaluate_column(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRef> {
+pub(super) fn evaluate_column(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRef> {
     let fast_result = LinearTimestampExpr::from_expr(expr, rows.schema_ref())
         .map(|linear_expr| linear_expr.evaluate(rows))
         .transpose()?
         .flatten();
     // Fall back to DataFusion, which also reports the error for an out-of-range timestamp.
     fast_result.map_or_else(|| expr.evaluate(rows)?.into_array(rows.num_rows()), Ok)
-}
-
-/// Replaces a `ProjectionExec`, evaluating its timestamp expressions with integer arithmetic.
-#[derive(Debug)]
-struct TimestampArithmeticExec {
-    input: Arc<dyn ExecutionPlan>,
-    /// The original projection.
-    original: Arc<dyn ExecutionPlan>,
-    exprs: Vec<Arc<dyn PhysicalExpr>>,
-}
-
-impl TimestampArithmeticExec {
-    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        let mode = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-        let original = Arc::clone(&self.original).replace_children(vec![Arc::clone(&input)], mode)?;
-        Ok(Self { input, original, exprs: self.exprs.clone() })
-    }
-}
-
-impl DisplayAs for TimestampArithmeticExec {
-    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TimestampArithmeticExec: ")?;
-        self.original.fmt_as(format, f)
-    }
-}
-
-impl ExecutionPlan for TimestampArithmeticExec {
-    unary!();
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.original.properties()
-    }
-
-    fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
-    }
-
-    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (exprs, schema) = (self.exprs.clone(), self.original.schema());
-        let rows = self.input.execute(partition, context)?.map(move |rows| -> Result<RecordBatch> {
-            let rows = rows?;
-            let columns = exprs.iter().map(|expr| evaluate_column(expr, &rows)).collect::<Result<Vec<_>>>()?;
-            Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
-        });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.original.schema(), rows)))
-    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 
+use crate::expressions::projection::ArithmeticProjectionExec;
 use crate::joins::asof::AsofExec;
 use crate::joins::join_strings::StringLayoutExec;
 use crate::window::SlidingExec;
@@ -15,7 +16,7 @@ use crate::window::SlidingExec;
 pub(super) fn keep_filter_batches(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(None) };
     let mut source = filter.input();
-    while source.is::<ProjectionExec>() || source.is::<FilterExec>() {
+    while source.is::<ProjectionExec>() || source.is::<ArithmeticProjectionExec>() || source.is::<FilterExec>() {
         source = source.children()[0];
     }
     let copies_values = source.is::<AsofExec>() || source.is::<StringLayoutExec>() || source.is::<SlidingExec>();

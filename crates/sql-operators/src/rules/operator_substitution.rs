@@ -12,7 +12,7 @@ use sheaf_sql_core::traversal::TreeTraversal;
 use super::filter_batches::keep_filter_batches;
 use super::unnest_input::split_unnest_input;
 use crate::aggregate::substitute_aggregate;
-use crate::expressions::timestamp_arithmetic::substitute_timestamp_arithmetic;
+use crate::expressions::projection::substitute_projection;
 use crate::joins::asof::substitute_asof_window;
 use crate::joins::cross_join_batches::coalesce_cross_join;
 use crate::joins::join_strings::substitute_join_strings;
@@ -51,8 +51,8 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
             .or(coalesce_cross_join(&node)?)
             .or(keep_filter_batches(&node)?)
             .or(split_unnest_input(&node)?)
+            .or(substitute_projection(&node)?)
             .or_else(|| substitute_list_window(&node))
-            .or_else(|| substitute_timestamp_arithmetic(&node))
             .or_else(|| enable_pruning(file_scan_config(node.as_ref())?))
             .or_else(|| substitute_csv_scan(node.as_ref()));
         Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))

@@ -273,7 +273,7 @@ async fn history_matches_datafusion_with_and_without_sort_fallback() {
             let substituted = substitute_operators(plan_history(&keys, &features).await).unwrap();
             let shown = displayable(substituted.as_ref()).indent(false).to_string();
             assert!(
-                shown.contains("SortFreeWindowExec") && shown.contains("TimestampArithmeticExec") && !shown.contains("SortExec"),
+                shown.contains("SortFreeWindowExec") && shown.contains("ArithmeticProjectionExec") && !shown.contains("SortExec"),
                 "{shown}"
             );
             let found = run_with_memory_limit(substituted, &by, max_bytes).await;
