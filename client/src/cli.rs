@@ -403,6 +403,10 @@ pub struct ClusterArgs {
     /// When off, each step waits for the slowest worker
     #[arg(long, value_enum, default_value_t = OnOff::On, hide_possible_values = true, value_name = "on|off")]
     pub speculation: OnOff,
+    /// Plan every query for the least memory: only sort-merge joins, and one task per worker at a time. When off, a query
+    /// falls back to this plan after it has run out of memory
+    #[arg(long, value_enum, env = "SHEAF_LOW_MEMORY_QUERIES", default_value_t = OnOff::Off, hide_possible_values = true, value_name = "on|off")]
+    pub low_memory_queries: OnOff,
     /// Determinism check: computes every partial result twice, evicts caches at random, and fails on any difference.
     /// Slow
     #[arg(long, hide = true)]

@@ -58,6 +58,8 @@ pub struct EmbeddedOptions {
     pub running_jobs: usize,
     /// Enables speculative execution and load balancing for slow workers.
     pub speculation: bool,
+    /// Plans every query for the least memory from the start.
+    pub low_memory_queries: bool,
     /// Makes workers compute every partial result twice, to check determinism.
     pub paranoid: bool,
     /// SIMD instruction sets, assigned to the workers in turn.
@@ -107,6 +109,7 @@ impl EmbeddedCluster {
             worker_timeout: Duration::from_secs(10),
             max_running_jobs: options.running_jobs,
             speculation: options.speculation,
+            low_memory_queries: options.low_memory_queries,
             reduce_scatter: Default::default(),
             namespace_weights: Default::default(),
             namespace_limits: Default::default(),

@@ -84,6 +84,8 @@ pub struct CoordinatorOptions {
     pub max_running_jobs: usize,
     /// Enables speculative execution: rerun a slow worker's shards on idle workers, and assign it fewer shards.
     pub speculation: bool,
+    /// Plans every query for the least memory from the start.
+    pub low_memory_queries: bool,
     /// Controls when workers merge their partial results among themselves instead of sending them to the coordinator.
     pub reduce_scatter: ReduceScatterMode,
     /// The relative fair-share weights of namespaces. The default weight is 1.

@@ -45,7 +45,7 @@ class JoinStrategy(Case):
     def test_the_last_retry_sorts_small_tables(self):
         peer, flags = self.write_tables(medium=200)
         command = [PROGRAM, "sql", EQUAL_KEYS, *flags, "--workers=1", "--threads=2", "--memory=64MiB"]
-        options = {"cwd": self.folder, "env": os.environ | {"SHEAF_TEST_NO_HASH_JOINS": "1"}, "timeout": 300}
+        options = {"cwd": self.folder, "env": os.environ | {"SHEAF_LOW_MEMORY_QUERIES": "on"}, "timeout": 300}
         plan = subprocess.check_output([*command, "--explain"], **options)
         self.assertEqual((plan.count(b"SortMergeJoin"), plan.count(b"HashJoin")), (2, 0), plan.decode())
         rows = pa.ipc.open_stream(subprocess.check_output([*command, "-o", "arrow"], **options)).read_all()

@@ -283,7 +283,7 @@ class EdgeCases(OperatorCase):
     def test_one_worker(self):
         self.check_all("--workers 1")
 
-    @patch.dict(os.environ, SHEAF_TEST_NO_HASH_JOINS="1")
+    @patch.dict(os.environ, SHEAF_LOW_MEMORY_QUERIES="on")
     def test_three_workers_with_sort_merge_joins(self):
         self.check_all("--workers 3 --threads 2 --memory 64MiB")
 

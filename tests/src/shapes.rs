@@ -63,7 +63,7 @@ impl ClusterShape {
         let (workers, threads) = (self.workers.to_string(), self.threads.to_string());
         let shape = ["--workers", &workers, "--threads", &threads, "--memory", &self.memory];
         let mut command = sheaf.command(&[arguments, &shape].concat());
-        command.envs((self.memory == SMALL_MEMORY).then_some(("SHEAF_TEST_NO_HASH_JOINS", "1")));
+        command.envs((self.memory == SMALL_MEMORY).then_some(("SHEAF_LOW_MEMORY_QUERIES", "on")));
         run_to_completion(command)
     }
 

@@ -57,6 +57,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         worker_timeout: args.worker_timeout,
         max_running_jobs: args.running_jobs as usize,
         speculation: args.speculation.is_on(),
+        low_memory_queries: args.low_memory_queries.is_on(),
         reduce_scatter: args.reduce_scatter.into(),
         namespace_weights: args.namespace_weight.iter().cloned().collect(),
         namespace_limits: args.namespace_limit.iter().cloned().collect(),

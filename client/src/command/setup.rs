@@ -253,6 +253,7 @@ pub fn embedded_options(cluster: &ClusterArgs, workers: u32, store: String, stor
         stores,
         running_jobs: 1,
         speculation: cluster.speculation.is_on(),
+        low_memory_queries: cluster.low_memory_queries.is_on(),
         paranoid: cluster.paranoid,
         kernel_levels: cluster.kernel_levels.clone(),
         pid_file: cluster.pid_file.clone(),

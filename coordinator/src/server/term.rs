@@ -291,8 +291,7 @@ async fn start_leading(
         async move { connector.open_channel(&address).await.map(sheaf_sql_distributed::shuffle_peer) }
     });
     let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer).await?;
-    // Tests set this variable to check sort-merge joins on small tables.
-    let queries = if std::env::var_os("SHEAF_TEST_NO_HASH_JOINS").is_some() { queries.without_hash_joins() } else { queries };
+    let queries = if options.low_memory_queries { queries.without_hash_joins() } else { queries };
     queries.scheduler().expect_workers(pool.map_or(0, |pool| pool.max as usize));
     if !options.speculation {
         queries.disable_speculation();

@@ -21,7 +21,7 @@ const USAGE: &str = "usage: queries [--seed N] [--first N] [--count N] [--worker
   --workers LIST   numbers of workers (default 1,2,3)
   --threads LIST   threads per worker (default 1,2,8)
   --memory LIST    memory per worker (default 64MiB,4GiB); all combinations of the three lists are tested.
-                   Clusters with 64MiB get SHEAF_TEST_NO_HASH_JOINS=1, and so use only sort-merge joins
+                   Clusters with 64MiB get --low-memory-queries on, and so use only sort-merge joins
   --spread         run each statement on only one of the clusters, round-robin
   --reduce N       minimize the first N mismatching statements of each cluster (default 20)
   --tables FOLDER  write the tables of the first statement to FOLDER

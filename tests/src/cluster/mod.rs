@@ -186,7 +186,7 @@ impl TestCluster {
         self.add_coordinator_arguments(&mut command, &self.address.to_string(), &state, &self.store_location());
         command.arg("--address-file").arg(&file);
         self.set_environment(&mut command, "coordinator");
-        command.envs(self.setup.avoids_hash_joins.then_some(("SHEAF_TEST_NO_HASH_JOINS", "1")));
+        command.envs(self.setup.avoids_hash_joins.then_some(("SHEAF_LOW_MEMORY_QUERIES", "on")));
         command.envs(environment.iter().copied());
         if environment.iter().any(|(name, _)| *name == "SHEAF_CRASH_AT") {
             self.declare_fault(InjectedFault::CrashPoint);

@@ -48,6 +48,7 @@ pub fn options(dir: &Path, trust: ClusterCredentials) -> CoordinatorOptions {
         namespace_limits: Default::default(),
         max_running_jobs: 1,
         speculation: true,
+        low_memory_queries: false,
         reduce_scatter: Default::default(),
         admin: None,
         ui_url: None,
