@@ -79,12 +79,16 @@ def cached_program(results: dict):
 
 class CheckCase(Case):
     def check(self, name: str) -> None:
-        estimator = getattr(estimators, name)()
+        if name.startswith("GradientBoosting"):
+            # The adaptive defaults scale their penalties by the mean weight. A learning rate selects the fixed ones.
+            self.check_instance(getattr(estimators, name)(), WEIGHTS_AS_REPEATS)
+            self.check_instance(getattr(estimators, name)(learning_rate=0.1), set())
+        else:
+            self.check_instance(getattr(estimators, name)(), EXCEPTIONS.get(name, set()))
+
+    def check_instance(self, estimator: Estimator, exceptions: set[str]) -> None:
         if "trees" in estimator.get_params():
             estimator.set_params(trees=10)
-        if name.startswith("GradientBoosting"):
-            # This selects the fixed defaults. The adaptive ones scale their penalties by the mean weight.
-            estimator.set_params(learning_rate=0.1)
         if "trials" in estimator.get_params():
             estimator.set_params(trials=1, algorithms=["linear"], stack=False)
         results, passed, failed = {}, 0, {}
@@ -100,7 +104,7 @@ class CheckCase(Case):
             except Exception as error:
                 failed[check_name] = error
         self.assertGreater(passed, 40)
-        self.assertLessEqual(set(failed), EXCEPTIONS.get(name, set()), failed)
+        self.assertLessEqual(set(failed), exceptions, failed)
 
 
 class Checks(CheckCase):

@@ -26,8 +26,8 @@ class LargeInputs(PythonSqlCase):
         random, expected = np.random.default_rng(2), {}
         for label in range(100):
             (self.folder / f"files/label={label}").mkdir(parents=True)
-            for number in range(100):
-                path, content = f"label={label}/{number}.bin", random.bytes(30_000)
+            for number in range(1000):
+                path, content = f"label={label}/{number}.bin", random.bytes(3000)
                 (self.folder / "files" / path).write_bytes(content)
                 expected[path] = zlib.crc32(content)
         self.write("files", tables={"t": {"path": "files", "format": "files"}}, write={"prepared": "copied"})

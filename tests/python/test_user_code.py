@@ -137,8 +137,13 @@ class FeatureStep(Case):
         self.assert_run_fails(r'File "steps.py", line \d+, in divide.*return x / 0.*ZeroDivisionError')
 
     def test_one_crash_does_not_change_the_model_in_full_tier(self):
-        self.write_job("crash_once", marker=str(self.folder / "crashed"))
-        self.assertEqual(len({self.ask("run job.yaml --workers 1")["model"]["sha256"] for _ in range(2)}), 1)
+        marker = self.folder / "crashed"
+        self.write_job("crash_once", marker=str(marker))
+        self.assertFalse(marker.exists())
+        with_crash = self.ask("run job.yaml --workers 1")["model"]["sha256"]
+        # The step creates the marker just before it aborts. With a new store, the second run reuses nothing.
+        self.assertTrue(marker.exists())
+        self.assertEqual(self.ask("run job.yaml --workers 1 --store uncrashed")["model"]["sha256"], with_crash)
 
     def test_repeated_crashes_fail_the_job_in_full_tier(self):
         self.write_job("crash")
