@@ -405,12 +405,12 @@ impl ShardCache {
         self.inner
             .budget
             .try_reserve_spare(bytes)
-            .inspect(|_| self.inner.trimmer.record_request(bytes.saturating_sub(held_bytes)))
+            .inspect(|_| self.inner.trimmer.record_request(bytes.saturating_sub(held_bytes), self.inner.budget.limit()))
     }
 
     /// Reserves all of these sizes or none, evicting unused parts until they fit.
     fn reserve_all(&self, bytes: &[u64]) -> Option<Vec<MemoryGrant>> {
-        self.inner.trimmer.record_request(bytes.iter().copied().fold(0, u64::saturating_add));
+        self.inner.trimmer.record_request(bytes.iter().copied().fold(0, u64::saturating_add), self.inner.budget.limit());
         loop {
             let grants: Option<Vec<MemoryGrant>> =
                 bytes.iter().map(|bytes| self.inner.budget.try_reserve_cached(*bytes)).collect();
@@ -438,6 +438,14 @@ impl ShardCache {
         if self.inner.budget.cached_bytes() > self.inner.budget.limit() / 2 {
             release_free_pages();
         }
+    }
+
+    /// Records that a query operator is about to use more memory.
+    ///
+    /// Tasks also hold memory that nothing reserves, so the heap is trimmed before the process reaches its limit.
+    pub(crate) fn record_query_request(&self, bytes: u64) {
+        let budget = &self.inner.budget;
+        self.inner.trimmer.record_request(bytes, budget.limit().min(budget.used() + budget.limit() / 8));
     }
 
     /// Returns the number of bytes reserved in memory and the number spilled to disk.

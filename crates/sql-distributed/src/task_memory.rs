@@ -32,6 +32,9 @@ pub trait QueryMemory: Send + Sync {
 
     /// Reserves other memory for a part of a result that waits for its client, if there is room.
     fn try_reserve_result(&self, bytes: u64) -> Option<Box<dyn Send + Sync>>;
+
+    /// Reports that an operator is about to use more of the reserved memory, so that freed memory can be released first.
+    fn record_request(&self, bytes: u64);
 }
 
 /// Queries may use a worker's memory budget divided by this number.
@@ -154,7 +157,8 @@ impl TaskMemory {
             // The disk manager is shared by all tasks, so the limit follows the memory of one slot.
             base.disk_manager.set_max_spill_merge_fan_in((slot_bytes / BYTES_PER_MERGED_FILE).max(MIN_MERGED_FILES));
             let partition_bytes = if settings.exclusive { bytes } else { slot_bytes };
-            let pool = TaskPool { pool: FairSpillPool::new(bytes), partition_bytes, _lease: lease };
+            let pool =
+                TaskPool { pool: FairSpillPool::new(bytes), partition_bytes, source: Arc::clone(&self.source), _lease: lease };
             RuntimeEnvBuilder::from_runtime_env(&base)
                 .with_memory_pool(Arc::new(PeakRecordingPool::new(Arc::new(pool))))
                 .build_arc()
@@ -205,6 +209,7 @@ struct TaskPool {
     pool: FairSpillPool,
     /// The limit that the pool reports. Operators size the buffers of one partition by it.
     partition_bytes: usize,
+    source: Arc<dyn QueryMemory>,
     _lease: Arc<MemoryLease>,
 }
 
@@ -235,6 +240,7 @@ impl MemoryPool for TaskPool {
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
         self.pool.grow(reservation, additional);
+        self.source.record_request(additional as u64);
     }
 
     fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
@@ -242,7 +248,7 @@ impl MemoryPool for TaskPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        self.pool.try_grow(reservation, additional)
+        self.pool.try_grow(reservation, additional).inspect(|()| self.source.record_request(additional as u64))
     }
 
     fn reserved(&self) -> usize {
@@ -266,6 +272,8 @@ mod tests {
     struct FixedMemory(u64);
 
     impl QueryMemory for FixedMemory {
+        fn record_request(&self, _: u64) {}
+
         fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>) {
             (self.0, Box::new(()))
         }

@@ -1,7 +1,8 @@
 //! Keeps memory that the allocator retains from pushing a worker over its memory limit.
 //!
 //! The memory budget assumes that freed memory is reused, but glibc reuses it only within the same arena. When one
-//! thread frees encoded columns and another allocates the state that replaces them, both stay resident.
+//! thread frees encoded columns and another allocates the state that replaces them, both stay resident. So do
+//! the decoders of a wide Parquet scan, which leave a few used pages for each column behind.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -12,9 +13,8 @@ const INTERVAL_DIVISOR: u64 = 32;
 const MIN_INTERVAL_BYTES: u64 = 8 << 20;
 const MAX_INTERVAL_BYTES: u64 = 32 << 20;
 
-/// Releases free heap pages when the process grows beyond its memory budget.
+/// Releases free heap pages when the process grows beyond the memory that it should need.
 pub(crate) struct HeapTrimmer {
-    limit: u64,
     /// The number of requested bytes between two checks, and the minimum growth between two trims.
     interval_bytes: u64,
     state: Mutex<TrimmerState>,
@@ -32,15 +32,15 @@ impl HeapTrimmer {
     /// Creates a trimmer for a memory budget of `limit` bytes.
     pub(crate) fn new(limit: u64) -> Self {
         let interval = (limit / INTERVAL_DIVISOR).clamp(MIN_INTERVAL_BYTES, MAX_INTERVAL_BYTES);
-        Self { limit, interval_bytes: interval, state: Mutex::default() }
+        Self { interval_bytes: interval, state: Mutex::default() }
     }
 
-    /// Records a request for long-lived memory, and trims the heap if that is due.
-    pub(crate) fn record_request(&self, bytes: u64) {
-        self.record_request_with(bytes, current_resident_bytes, release_free_pages);
+    /// Records a request for long-lived memory, and trims the heap if the process has more than `allowed_bytes`.
+    pub(crate) fn record_request(&self, bytes: u64, allowed_bytes: u64) {
+        self.record_request_with(bytes, allowed_bytes, current_resident_bytes, release_free_pages);
     }
 
-    fn record_request_with(&self, bytes: u64, read_resident: impl Fn() -> Option<u64>, trim: impl FnOnce()) {
+    fn record_request_with(&self, bytes: u64, allowed_bytes: u64, read_resident: impl Fn() -> Option<u64>, trim: impl FnOnce()) {
         // The lock is held during a trim, so that other threads cannot outpace it.
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.requested_bytes = state.requested_bytes.saturating_add(bytes);
@@ -50,8 +50,8 @@ impl HeapTrimmer {
         state.requested_bytes = 0;
         let Some(resident) = read_resident() else { return };
         state.baseline = state.baseline.min(resident);
-        // Trim only above the budget, and only if the process has grown enough since the last trim for it to help.
-        if resident > self.limit && resident - state.baseline >= self.interval_bytes {
+        // Trim only if the process has grown enough since the last trim for it to help.
+        if resident > allowed_bytes && resident - state.baseline >= self.interval_bytes {
             trim();
             state.baseline = read_resident().unwrap_or(resident);
         }
@@ -84,7 +84,7 @@ mod tests {
         let trims = |requested: u64, before: u64, after: u64| {
             let is_trimmed = Cell::new(false);
             let resident = || Some(if is_trimmed.get() { after << 20 } else { before << 20 });
-            trimmer.record_request_with(requested << 20, resident, || is_trimmed.set(true));
+            trimmer.record_request_with(requested << 20, 1024 << 20, resident, || is_trimmed.set(true));
             is_trimmed.get()
         };
         assert!(!trims(32, 1024, 900), "the process is within the budget");

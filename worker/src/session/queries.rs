@@ -253,6 +253,10 @@ struct QueryMemoryShare {
 }
 
 impl QueryMemory for QueryMemoryShare {
+    fn record_request(&self, bytes: u64) {
+        self.cache.record_query_request(bytes);
+    }
+
     fn try_reserve_result(&self, bytes: u64) -> Option<Box<dyn Send + Sync>> {
         Some(Box::new([self.results.try_reserve_cached(bytes)?, self.cache.budget().try_reserve_cached(bytes)?]))
     }
