@@ -1,6 +1,6 @@
 """Compares batch inference with a plain loop over the same Transformers pipeline, on one thread.
 
-    python bench/python/batch_inference.py --program target/release/sheaf --texts reviews.parquet
+    python bench/python/batch_inference.py --program target/optimized/sheaf --texts reviews.parquet
 
 The file needs the columns `review_id` and `text`. The script needs Linux, pandas, pyarrow, torch and transformers, and
 prints CPU seconds in all and inside the pipeline. Sheaf limits PyTorch to AVX2 unless SHEAF_PYTHON_ISA is `native`.
@@ -69,7 +69,7 @@ def write_job(folder: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--program", type=Path, default="target/release/sheaf")
+    parser.add_argument("--program", type=Path, default="target/optimized/sheaf")
     parser.add_argument("--texts", type=Path, required=True)
     args = parser.parse_args()
     environment = {"SHEAF_WORKER_PYTHON": sys.executable, "OMP_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false"}

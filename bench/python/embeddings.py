@@ -1,6 +1,6 @@
 """Compares the throughput of `embed_text` with that of a loop over onnxruntime, in texts per CPU second.
 
-    python bench/python/embeddings.py --program target/release/sheaf [--model FOLDER]
+    python bench/python/embeddings.py --program target/optimized/sheaf [--model FOLDER]
 
 Needs Linux, onnxruntime, tokenizers<1 and pyarrow, and huggingface_hub unless `--model` names a folder with
 onnx/model.onnx and tokenizer.json. Both sides read and write Parquet, and their times include starting all processes.
@@ -80,7 +80,7 @@ def measure(command, folder):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--program", type=Path, default="target/release/sheaf")
+    parser.add_argument("--program", type=Path, default="target/optimized/sheaf")
     parser.add_argument("--model", type=Path)
     parser.add_argument("--rows", type=int, default=8192)
     parser.add_argument("--repeats", type=int, default=3)

@@ -1,6 +1,6 @@
 """Compares the CPU time of Python SQL functions with that of Spark's pandas UDFs.
 
-    python bench/python/functions.py --program target/release/sheaf [--rows 10000000]
+    python bench/python/functions.py --program target/optimized/sheaf [--rows 10000000]
 
 Both systems run the same pandas function on two workers of one thread, from Parquet to Parquet, and both outputs are
 compared with plain pandas. A run on 1,000 rows measures the startup. Needs pandas, pyarrow, psutil, pyspark and Java.
@@ -118,7 +118,7 @@ def measure_systems(program: Path, name: str, count: int) -> dict[str, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--program", type=Path, default=Path("target/release/sheaf"))
+    parser.add_argument("--program", type=Path, default=Path("target/optimized/sheaf"))
     parser.add_argument("--rows", type=int, default=10_000_000)
     parser.add_argument("--spark", help=argparse.SUPPRESS)
     options = parser.parse_args()

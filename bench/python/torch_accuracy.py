@@ -1,6 +1,6 @@
 """Compares the test accuracy of an image model and a text model in Sheaf and in Lightning's `Trainer`, on real data.
 
-    python bench/python/torch_accuracy.py --program target/release/sheaf
+    python bench/python/torch_accuracy.py --program target/optimized/sheaf
 
 Needs Python 3.11, lightning, pandas and pyarrow, and downloads 1.2 MB. docs/benchmarks.md credits the data. The exit
 code is 1 if the mean accuracies of three seeds differ by more than the range of Lightning's three.

@@ -1,7 +1,7 @@
 """Runs the published benchmarks, and rewrites their tables in the manual and their bars in the README's chart.
 
     pip install -r bench/suite/requirements.txt -r bench/quality/requirements.txt
-    python bench/suite/publish.py [SECTION ...] --program target/release/sheaf --build "release, COMMIT"
+    python bench/suite/publish.py [SECTION ...] --program target/optimized/sheaf --build "release, COMMIT"
 
 Each section is written as soon as it has been measured, and the others keep their figures and builds. A failed system
 ends the run without changing its section. Without --program, the sections are rendered from the files in --results.

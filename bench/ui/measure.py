@@ -1,7 +1,7 @@
 """Measures a training job with and without its page open in Chromium.
 
     pip install playwright jsonschema pandas pyarrow
-    python bench/ui/measure.py target/release/sheaf [--rounds 7]
+    python bench/ui/measure.py target/optimized/sheaf [--rounds 7]
 
 The browser gets the last core, in place of a user's own machine. A coordinator and two workers share the other cores.
 """
