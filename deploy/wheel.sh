@@ -2,28 +2,31 @@
 # Builds a release into dist/ or the given directory: the Python wheel, which includes the sheaf binary, and a copy of
 # that binary for the container image and the bundle.
 #
-#   deploy/wheel.sh [DIR]
+#   deploy/wheel.sh [--incremental] [DIR]
 #
-# Requires Rust, a C compiler, objdump, and `pip install -r deploy/requirements.txt`. On Linux, zig compiles the C
-# dependencies and links the binary for glibc 2.28, whichever glibc the build machine has.
+# `--incremental` is for tests: it compiles only what has changed since the last `deploy/build.sh`, and the result is not
+# meant to be published. The script needs Rust, Python and, on Linux, objdump.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-mkdir -p "${1:-dist}"
-out="$(cd "${1:-dist}" && pwd)"
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
 glibc=2.28
 # PyPI's default limit for a file.
 max_megabytes=100
 
 fail() { echo "deploy/wheel.sh: $*" >&2; exit 1; }
 
-options=(--release --locked --out "$work")
-if [ "$(uname)" = Linux ]; then
-  command -v objdump >/dev/null || fail "objdump not found: install binutils"
-  options+=(--zig --compatibility "manylinux_${glibc/./_}" --auditwheel check)
+options=(--publish --wheel)
+if [ "${1:-}" = --incremental ]; then
+  options=(--wheel)
+  shift
 fi
-(cd python && maturin build "${options[@]}")
+[[ $# -le 1 && ${1:-} != -* ]] || fail "unexpected arguments \`$*\`; the usage is deploy/wheel.sh [--incremental] [DIR]"
+[ "$(uname)" != Linux ] || command -v objdump >/dev/null || fail "objdump not found: install binutils"
+
+mkdir -p "${1:-dist}"
+out="$(cd "${1:-dist}" && pwd)"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+deploy/build.sh "${options[@]}" "$work" >&2
 
 # The wheel stays in rejected/, for inspection, unless all checks pass.
 built=$(echo "$work"/*.whl)

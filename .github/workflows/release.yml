@@ -36,7 +36,6 @@ jobs:
         with:
           python-version: "3.12"
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
-      - run: pip install -r deploy/requirements.txt
       - run: deploy/wheel.sh dist
       - name: Test the wheel in a clean environment
         run: |
