@@ -66,18 +66,22 @@ IMPORT_NAMES = {
 }
 
 
-def has_packages(python, packages):
+class SetupError(Exception):
+    """An environment lacks packages, and they cannot be installed."""
+
+
+def has_packages(python: Path, packages: list[str]) -> bool:
     script = "import sys, importlib.util as u; sys.exit(any(u.find_spec(name) is None for name in sys.argv[1:]))"
     modules = [IMPORT_NAMES.get(package, re.split(r"[\[=]", package)[0].replace("-", "_")) for package in packages]
     return subprocess.run([python, "-c", script, *modules], stdout=sys.stderr).returncode == 0
 
 
-def run_setup_command(command, requirement):
+def run_setup_command(command: list[str | Path], requirement: str) -> None:
     if subprocess.run(command, stdout=sys.stderr).returncode != 0:
-        sys.exit(f"failed to create the tests' Python environment, which needs {requirement}")
+        raise SetupError(f"failed to create the tests' Python environment, which needs {requirement}")
 
 
-def create_environment(prefix, conda_packages):
+def create_environment(prefix: Path, conda_packages: list[str]) -> None:
     if prefix.exists():
         shutil.rmtree(prefix)
     if conda_packages:
@@ -87,15 +91,16 @@ def create_environment(prefix, conda_packages):
         run_setup_command([sys.executable, "-m", "venv", prefix], "venv (Debian: python3-venv)")
 
 
-def ensure_environment(target, name):
+def ensure_environment(target: Path, name: str) -> Path:
     """Returns the interpreter of an environment, which is replaced if its packages or the lock file have changed."""
     packages = PACKAGES[name].split()
     conda_packages = CONDA_PACKAGES.get(name, "").split()
     constraints = DEEP_LEARNING_LOCK_FILE if name == "lightning" else LOCK_FILE
     if not conda_packages and name not in OLDER_CLIENTS and (configured := os.environ.get("SHEAF_PYTHON")):
-        if not has_packages(configured, packages):
-            sys.exit(f"SHEAF_PYTHON is {configured}, which lacks one of {packages}")
-        return configured
+        if not has_packages(Path(configured), packages):
+            raise SetupError(f"SHEAF_PYTHON is {configured}, which lacks one of {packages}")
+        return Path(configured)
+    target.mkdir(parents=True, exist_ok=True)
     venv = target / f"python-{name}"
     python = venv / "bin/python"
     stamp = venv / "installed.txt"
@@ -107,9 +112,9 @@ def ensure_environment(target, name):
             return python
         create_environment(venv, conda_packages)
         # Only the modules that a test imports get compiled, on their first import.
-        install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
+        install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
         run_setup_command(
-            [*install, *([] if name in OLDER_CLIENTS else ["--constraint", constraints]), *packages],
+            [python, *install, *([] if name in OLDER_CLIENTS else [f"--constraint={constraints}"]), *packages],
             f"PyPI and Python 3.11 or later; or set SHEAF_PYTHON to an interpreter that has {packages}",
         )
         # The stamp is written last, so that an interrupted installation is repeated.
@@ -118,5 +123,8 @@ def ensure_environment(target, name):
 
 
 if __name__ == "__main__":
-    for name in sys.argv[2:]:
-        print(ensure_environment(Path(sys.argv[1]), name))
+    try:
+        for name in sys.argv[2:]:
+            print(ensure_environment(Path(sys.argv[1]), name))
+    except SetupError as error:
+        sys.exit(str(error))

@@ -1,46 +1,43 @@
 """Runs test modules in forks of one process, which has already imported the libraries that most of them need.
 
-`python -m fork_server SOCKET` prints a line once it listens, and ends when its standard input is closed. A request is
-a JSON list of a directory and the arguments of `run_module`. The reply is the output, followed by the exit code.
+It answers each line of JSON on its standard input with a number, and ends when that input is closed:
+
+* `{"arguments": [...], "directory": ..., "output": ..., "marker": ...}` starts `run_module`, and returns its ID.
+* `{"poll": ID}` returns the exit status of that process, or `null` while it runs.
 """
 
 import gc
 import importlib
 import json
 import os
-import select
-import socket
 import sys
+from typing import Any
 
 import run_module
 
 PRELOADED = ["pandas", "pyarrow.parquet", "scipy.stats", "sklearn.ensemble", "sklearn.linear_model"]
 
 
-def accept_requests(path):
-    """Returns the connection of each request in a process of its own."""
-    with socket.create_server(path, family=socket.AF_UNIX) as listener:
-        print("listening", flush=True)
-        while sys.stdin not in select.select([listener, sys.stdin], [], [])[0]:
-            connection, _ = listener.accept()
-            if os.fork() == 0:
-                return connection
-            connection.close()
-    os.unlink(path)
+def serve() -> Any:
+    """Returns each request to start a module in a process of its own."""
+    for line in sys.stdin:
+        request = json.loads(line)
+        if "poll" in request:
+            has_ended, status = os.waitpid(request["poll"], os.WNOHANG)
+            reply = os.waitstatus_to_exitcode(status) if has_ended else None
+        elif (reply := os.fork()) == 0:
+            return request
+        print(json.dumps(reply), flush=True)
     sys.exit()
 
 
-def answer(connection):
-    with connection.makefile() as request:
-        directory, *arguments = json.loads(request.readline())
-    if pid := os.fork():
-        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-        connection.sendall(f"\nexit code {code}".encode())
-        os._exit(0)
-    with connection, open(os.devnull) as empty:
-        for descriptor, source in enumerate([empty, connection, connection]):
-            os.dup2(source.fileno(), descriptor)
+def start_module(arguments: list[str], directory: str, output: str, marker: str) -> None:
+    os.setsid()
+    os.environ[marker] = "1"
     os.chdir(directory)
+    with open(os.devnull) as empty, open(output, "a") as file:
+        for descriptor, source in enumerate([empty, file, file]):
+            os.dup2(source.fileno(), descriptor)
     run_module.main(*arguments)
 
 
@@ -48,4 +45,4 @@ if __name__ == "__main__":
     gc.disable()
     for name in PRELOADED:
         importlib.import_module(name)
-    answer(accept_requests(sys.argv[1]))
+    start_module(**serve())

@@ -34,7 +34,8 @@ def isolate_this_process(needs_real_root=False):
         ip link add lan address 02:00:00:00:00:01 type bridge; ip addr add {HUB_ADDRESS}/16 dev lan; ip link set lan up
         "$@"; exit"""
     unshare = ["unshare", "--net", "--uts", "--pid", "--mount-proc", "--kill-child"]
-    kept = [f"{name}={value}" for name, value in os.environ.items() if name.startswith(("SHEAF_", "PYTHON"))]
+    prefixes = ("SHEAF_", "PYTHON", "TEST_PROCESS_MARKER_")
+    kept = [f"{name}={value}" for name, value in os.environ.items() if name.startswith(prefixes)]
     command = ["env", "-i"]
     if os.geteuid() and needs_real_root:
         command = ["sudo", "-n", *command, "PYTHONDONTWRITEBYTECODE=1"]

@@ -6,7 +6,7 @@ narrow rows. The functions of a family share a query, which is cheaper and needs
 
 Memory is the worker's anonymous resident set, since the kernel can drop the pages of the executable.
 
-`SHEAF_FUNCTIONS=median,ntile` selects functions, and `SHEAF_CASE` a kind of query.
+`SHEAF_FUNCTIONS=median,ntile` selects functions. Each case is one kind of query.
 """
 
 import json

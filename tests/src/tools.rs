@@ -15,19 +15,15 @@ pub fn report_skip(reason: &str) {
     std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
 
-/// Returns whether the shell script `probe` succeeds, and calls [`report_skip`] if it does not.
+/// Returns whether the shell script `probe` succeeds as root in the namespaces that these flags of `unshare` create, and
+/// calls [`report_skip`] if it does not.
 #[must_use]
-pub fn probe_or_skip(probe: &str, requirement: &str) -> bool {
-    let output = Command::new("sh").args(["-ec", probe]).output().unwrap();
+pub fn probe_namespaces_or_skip(flags: &str, probe: &str, requirement: &str) -> bool {
+    let user = if rustix::process::geteuid().is_root() { "" } else { "--map-root-user" };
+    let script = format!("PATH=$PATH:/usr/sbin:/sbin; nsenter --version; unshare {user} {flags} sh -ec '{probe}'");
+    let output = Command::new("sh").args(["-ec", &script]).output().unwrap();
     if !output.status.success() {
         report_skip(&format!("{requirement} [{}]", String::from_utf8_lossy(&output.stderr).trim()));
     }
     output.status.success()
-}
-
-/// Like [`probe_or_skip`], but the probe runs as root in the namespaces that these flags of `unshare` create.
-#[must_use]
-pub fn probe_namespaces_or_skip(flags: &str, probe: &str, requirement: &str) -> bool {
-    let user = if rustix::process::geteuid().is_root() { "" } else { "--map-root-user" };
-    probe_or_skip(&format!("PATH=$PATH:/usr/sbin:/sbin; nsenter --version; unshare {user} {flags} sh -ec '{probe}'"), requirement)
 }

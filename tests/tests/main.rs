@@ -28,7 +28,6 @@ mod prediction_details;
 mod prepare_faults;
 mod prepare_reproducibility;
 mod production;
-mod python;
 mod query_regressions;
 mod random_queries;
 mod read_compatibility;
@@ -55,6 +54,7 @@ mod vectors;
 mod warm_start;
 mod wheel;
 mod worker_exclusion;
+mod z_python;
 
 use std::sync::LazyLock;
 
