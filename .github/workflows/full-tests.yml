@@ -1,4 +1,4 @@
-# Runs the release check, with both test tiers, every night. `.ci/run` runs only the default tier.
+# Runs the release check, with both test tiers, every night. `.ci/run` runs only a part of the full tier.
 name: full tests
 on:
   schedule:
@@ -9,15 +9,40 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 180
+    outputs:
+      parts: ${{ steps.plan.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - id: plan
+        shell: bash
+        run: deploy/check_release.py parts | jq -Rrs '"parts=" + ([scan("[0-9]+/[0-9]+")] | tojson)' >>"$GITHUB_OUTPUT"
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: deploy/check_release.py build --dist dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+
+  test:
+    needs: build
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.build.outputs.parts) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
     env:
       CARGO_INCREMENTAL: "0"
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade test builds the previous release.
+          # One part builds the previous release.
           fetch-depth: 0
       - uses: actions/setup-python@v5
         with:
@@ -33,9 +58,30 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       # Workers install the lock files of jobs with uv.
       - run: pip install uv
-      - run: deploy/check_release.py
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - run: deploy/check_release.py run --dist dist --part ${{ matrix.part }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: results-${{ strategy.job-index }}
+          path: test-results/release.jsonl
+
+  summary:
+    needs: [build, test]
+    if: ${{ !cancelled() && needs.build.result == 'success' }}
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: results-*
+          path: test-results/parts
+      - run: deploy/check_release.py summary test-results/parts/*/release.jsonl
       - uses: actions/upload-artifact@v4
         if: always()
         with:
           name: release-check
-          path: target/release-check/*/results.jsonl
+          path: test-results/release.jsonl
