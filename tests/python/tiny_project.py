@@ -35,7 +35,7 @@ HANG = "setsid env -i sleep 600 & echo $! >$ROOT/target/new; mv $ROOT/target/new
 
 def is_running(pid):
     try:
-        return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
     except (FileNotFoundError, ProcessLookupError):
         return False
 
