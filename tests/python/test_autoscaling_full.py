@@ -42,6 +42,9 @@ class AutoscalingFaultTest(ElasticCase):
                 for pid in cluster.list_launched()[:2]:
                     os.kill(pid, signal.SIGKILL)
             self.assertEqual(cluster.finish(job)["result"]["model"]["sha256"], expected)
+            # A machine counts until its provider confirms its end, which a restart would delay.
+            log = cluster.root / "log"
+            cluster.wait_until(lambda: log.read_text().count("state=ended") >= 2, "the end of the killed machines")
             cluster.restart_leader()
             cluster.wait_for_workers(0)
             self.assertEqual(cluster.peak, 4)
