@@ -59,7 +59,8 @@ class LocalUpgrade(LocalClusterCase):
         for point in ["after-decision", "within train"]:
             self.program = OLD_PROGRAM
             self.environment["SHEAF_CRASH_AT"] = point
-            self.up(self.file)
+            # The trial job would reach the point first.
+            self.up(self.file, "--no-trial")
             del self.environment["SHEAF_CRASH_AT"]
             output = self.data / point.replace(" ", "-")
             write = {"prepared": str(output), "mode": "append"}
@@ -81,16 +82,21 @@ class ReplicatedUpgrade(KubernetesCase):
         file = self.build_file()
         file["workers"] |= {"max": 1, "idle": "5m"}
         self.kubelet.images["old"] = self.program = OLD_PROGRAM
-        self.up(file | {"kubernetes": file["kubernetes"] | {"image": "old"}})
+        container = file["kubernetes"]["container"] | {
+            "env": [{"name": "SHEAF_HOLD_FILE", "value": "/shared/data/hold"}]
+        }
+        self.up(file | {"kubernetes": file["kubernetes"] | {"image": "old", "container": container}})
         self.add_state("/shared/data/rows.csv")
         write_training_job(self, "/shared/data/rows.csv", 300)
+        (self.data / "hold").write_text("train 5")
         job = self.sheaf("submit trees.yaml").stdout.strip()
+        wait_for((self.data / "hold.reached").exists)
 
-        # The job is held in its training, because no further worker of the old release is scheduled.
-        wait_for(lambda: self.ask(f"jobs show {job}")["phase"] == "train")
+        # From here on, the job stays in its training because no further worker of the old release is scheduled.
         schedule = self.kubelet.schedule
         self.kubelet.schedule = lambda pod, path: pod["spec"]["containers"][0]["image"] != "old" and schedule(pod, path)
         self.kubelet.find_container(self.list_workers()[0]["metadata"]["name"]).send_signal(signal.SIGKILL)
+        (self.data / "hold").unlink()
         self.assertEqual(self.ask(f"jobs show {job}")["state"], "running")
         group = self.ask("cluster members list")
 

@@ -139,7 +139,9 @@ class ValuesThatResembleErrors(LoggedCase):
                 with self.subTest(value=value, workers=workers):
                     query = ["SELECT sum(CAST(m AS INT)) FROM t", "--table=t=cells.parquet", f"--workers={workers}"]
                     options = {"cwd": self.folder, "env": os.environ | {"SHEAF_LOG": "info"}, "timeout": self.timeout}
-                    done = subprocess.run([PROGRAM, "sql", *query], capture_output=True, text=True, check=False, **options)
+                    done = subprocess.run(
+                        [PROGRAM, "sql", *query], capture_output=True, text=True, check=False, **options
+                    )
                     self.assertNotEqual(done.returncode, 0)
                     self.assertRegex(done.stderr, f"(?m)^error.*query: Cannot cast string '{value}' to value of Int32")
                     self.assertNotRegex(done.stderr, "out of memory|is run again|is restarted|worker excluded")
