@@ -1,9 +1,7 @@
 //! Session settings that change the meaning of SQL: ANSI mode and the time zone.
-//!
-//! They are written as a hint, `/*+ SESSION(ansi = false, time_zone = 'Europe/Paris') */`, which holds up to the end of the
-//! enclosing parentheses. Models and views store their text, and so keep their meaning wherever they run.
 
-use sheaf_sql_syntax::sql_tokens::SESSION_HINT;
+use sheaf_errors::ErrorCode;
+use sheaf_sql_syntax::spark_settings::SparkSettings;
 
 use crate::error::{SparkSqlError, SqlResult};
 use crate::values::time_zones::SessionZone;
@@ -28,29 +26,13 @@ impl SessionSettings {
         Self { is_legacy, zone: self.zone.clone() }
     }
 
-    /// Returns the settings after a comment that starts with [`SESSION_HINT`].
-    pub fn apply_hint(&self, comment: &str) -> SqlResult<Self> {
-        let invalid = || {
-            SparkSqlError::new(
-                format!("the hint `{comment:.100}` is not valid"),
-                "write /*+ SESSION(ansi = false, time_zone = 'Europe/Paris') */, with a region or an offset such as '+01:00'",
-            )
+    /// Looks up the time zone that a query names.
+    pub fn resolve(stated: &SparkSettings) -> SqlResult<Self> {
+        let Some(zone) = SessionZone::parse(&stated.time_zone) else {
+            let message = format!("the time zone `{:.100}` of the SESSION hint is not valid", stated.time_zone);
+            let error = SparkSqlError::new(message, "write a region such as 'Europe/Paris', or an offset such as '+01:00'");
+            return Err(error.with_code(ErrorCode::SyntaxError));
         };
-        let list = comment.trim_start_matches(SESSION_HINT).trim_end_matches("*/").trim_end();
-
-        let mut settings = self.clone();
-        for assignment in list.strip_suffix(')').ok_or_else(invalid)?.split(',') {
-            match assignment.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
-                Some(("ansi", value @ ("true" | "false"))) => settings.is_legacy = value == "false",
-                Some(("time_zone", name)) => settings.zone = SessionZone::parse(name.trim_matches('\'')).ok_or_else(invalid)?,
-                _ => return Err(invalid()),
-            }
-        }
-        Ok(settings)
-    }
-
-    /// Returns the hint that gives these settings to a statement. The defaults need none.
-    pub fn to_hint(&self) -> Option<String> {
-        (!self.is_default()).then(|| format!("{SESSION_HINT}ansi = {}, time_zone = '{}') */ ", !self.is_legacy, self.zone.name))
+        Ok(Self { is_legacy: stated.is_legacy, zone })
     }
 }

@@ -6,6 +6,7 @@ pub mod frame_column;
 pub mod history;
 pub mod job_sql;
 pub mod spark_quotes;
+pub mod spark_settings;
 pub mod sql_models;
 pub mod sql_query;
 pub mod sql_tokens;

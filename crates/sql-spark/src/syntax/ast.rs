@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_syntax::spark_settings::SparkSettings;
 
 /// An expression and its place in the SQL text.
 pub(crate) struct Expr {
@@ -13,7 +13,7 @@ pub(crate) struct Expr {
     /// The height of the tree, including subqueries. The parser limits it.
     pub height: usize,
     /// The settings at the first token.
-    pub settings: Arc<SessionSettings>,
+    pub settings: Arc<SparkSettings>,
 }
 
 pub(crate) enum ExprKind {
@@ -130,7 +130,7 @@ pub(crate) struct SortKey {
 
 pub(crate) struct Query {
     /// The settings at the start of the body, or after its SELECT.
-    pub settings: Arc<SessionSettings>,
+    pub settings: Arc<SparkSettings>,
     pub is_recursive: bool,
     pub ctes: Vec<(TableAlias, Query)>,
     pub body: QueryBody,

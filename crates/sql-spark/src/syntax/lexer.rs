@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
-use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_syntax::spark_quotes::unquote;
+use sheaf_sql_syntax::spark_settings::SparkSettings;
 use sheaf_sql_syntax::sql_tokens::SESSION_HINT;
 
 /// Longer symbols come before their prefixes. `>>` is two tokens, because it may close two types.
@@ -28,13 +28,13 @@ pub(super) enum TokenKind {
 pub(super) struct Token {
     pub kind: TokenKind,
     pub span: Range<usize>,
-    pub settings: Arc<SessionSettings>,
+    pub settings: Arc<SparkSettings>,
 }
 
 /// Returns the tokens of `sql`, followed by [`TokenKind::End`]. Hints other than `SESSION` count as comments.
 pub(super) fn tokenize(sql: &str) -> SqlResult<Vec<Token>> {
     let (mut tokens, mut rest) = (Vec::new(), sql.trim_start());
-    let mut settings = Arc::new(SessionSettings::default());
+    let mut settings = Arc::new(SparkSettings::default());
     let mut enclosing_settings = Vec::new();
     while !rest.is_empty() {
         let start = sql.len() - rest.len();
@@ -44,7 +44,7 @@ pub(super) fn tokenize(sql: &str) -> SqlResult<Vec<Token>> {
         } else if rest.starts_with("/*") {
             let length = measure_comment(rest).map_err(|e| e.at(start))?;
             if rest.starts_with(SESSION_HINT) {
-                settings = Arc::new(settings.apply_hint(&rest[..length]).map_err(|e| e.at(start))?);
+                settings = Arc::new(apply_hint(&settings, &rest[..length]).map_err(|e| e.at(start))?);
             }
             length
         } else {
@@ -64,6 +64,11 @@ pub(super) fn tokenize(sql: &str) -> SqlResult<Vec<Token>> {
     }
     tokens.push(Token { kind: TokenKind::End, span: sql.len()..sql.len(), settings });
     Ok(tokens)
+}
+
+fn apply_hint(settings: &SparkSettings, comment: &str) -> SqlResult<SparkSettings> {
+    let usage = "write /*+ SESSION(ansi = false, time_zone = 'Europe/Paris') */";
+    settings.apply_hint(comment).ok_or_else(|| SparkSqlError::new(format!("the hint `{comment:.100}` is not valid"), usage))
 }
 
 /// Rejects `${name}` in quotes, where Spark would substitute text.

@@ -1,18 +1,27 @@
 //! Translates expressions: the dispatch over all kinds, and CASE, casts, subscripts and structs.
 
-use std::sync::Arc;
-
 use arrow::datatypes::{DataType, IntervalUnit};
 use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
 use sheaf_sql_functions::values::cast::{can_cast, is_legacy_cast};
 use sheaf_sql_functions::values::intervals::{DAYS, is_interval};
 use sheaf_sql_functions::values::types::{VARIANT, contains_type, type_name};
+use sheaf_sql_syntax::spark_settings::SparkSettings;
 
 use super::conditionals::{case, test_null};
+use sheaf_sql_syntax::spark_settings::SparkSettings;
+
 use super::predicates::{compare, negate};
+use sheaf_sql_syntax::spark_settings::SparkSettings;
+
 use super::row_identity::find_row_function;
+use sheaf_sql_syntax::spark_settings::SparkSettings;
+
 use super::scope::{Scope, Usage, access_field, unknown_column};
+use sheaf_sql_syntax::spark_settings::SparkSettings;
+
 use super::value::{Form, Value, check_width, reject_variant};
+use sheaf_sql_syntax::spark_settings::SparkSettings;
+
 use super::{Translator, arithmetic, calls};
 use crate::syntax::ast::{Expr, ExprKind, Literal};
 use crate::syntax::is_listed;
@@ -63,7 +72,7 @@ impl Translator<'_> {
         match kind {
             ExprKind::Literal(literal @ Literal::Temporal(text, target)) => {
                 // A malformed literal is an error in either mode.
-                let strict = Arc::new(self.settings.with_legacy(false));
+                let strict = SparkSettings { is_legacy: false, time_zone: self.settings.zone.name.clone() };
                 let value = self.descend(&strict, |this| this.cast(Value::string(text), target, /* is_try */ false))?;
                 Ok(Value { form: Form::Literal(literal.clone()), ..value })
             }

@@ -35,6 +35,7 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::execution::SessionState;
 use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
 use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_syntax::spark_settings::SparkSettings;
 use sheaf_table_spec::quote_identifier;
 use twox_hash::XxHash64;
 
@@ -197,8 +198,10 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates a node of the syntax tree with its settings.
-    fn descend<T>(&mut self, settings: &Arc<SessionSettings>, step: impl FnOnce(&mut Self) -> T) -> T {
-        let enclosing = std::mem::replace(&mut self.settings, Arc::clone(settings));
+    fn descend<T>(&mut self, stated: &SparkSettings, step: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
+        let is_unchanged = stated.is_legacy == self.settings.is_legacy && stated.time_zone == self.settings.zone.name;
+        let settings = if is_unchanged { Arc::clone(&self.settings) } else { Arc::new(SessionSettings::resolve(stated)?) };
+        let enclosing = std::mem::replace(&mut self.settings, settings);
         let result = syntax::with_stack(|| step(self));
         self.settings = enclosing;
         result
