@@ -18,7 +18,7 @@ use sheaf_learn_statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIE
 use sheaf_model_report::format;
 use sheaf_model_report::table::ColumnAlign;
 use sheaf_sql_planner::frontend::select_all_sql;
-use sheaf_sql_syntax::PREPARED;
+use sheaf_sql_spec::PREPARED;
 use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::{TableFormat as FileFormat, TableSpec, quote_identifier, quote_literal};
 

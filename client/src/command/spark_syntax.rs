@@ -4,13 +4,13 @@ use std::io::Read;
 
 use serde_json::json;
 use sheaf_errors::{ExitReason, JobError};
-use sheaf_job_spec::sql_script::references::{find_paths, find_references};
-use sheaf_job_spec::sql_script::session::{analyze_statement, find_parameters};
-use sheaf_sql_functions::error::SparkSqlError;
-use sheaf_sql_spark::syntax::tree;
 use sheaf_sql_spark::translate::name_expression;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::error::SqlError;
+use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_syntax::spark::tree;
+use sheaf_sql_syntax::statement::references::{find_paths, find_references};
+use sheaf_sql_syntax::statement::session::{analyze_statement, find_parameters};
 use sheaf_table_spec::SqlDialect;
 
 use super::print_raw;
@@ -22,7 +22,7 @@ use crate::error::CommandError;
 pub fn print_syntax(rule: SyntaxRule, input: &mut dyn Read) -> Result<ExitReason, CommandError> {
     let text = std::io::read_to_string(input).map_err(|e| CommandError::usage(format!("failed to read the SQL: {e}")))?;
     let sql = SqlQuery::new(SqlDialect::Spark, &text);
-    let locate = |error: SparkSqlError| {
+    let locate = |error: SqlError| {
         let place = error.position(&text).map(|(line, column)| {
             let source = text.lines().nth(line - 1).unwrap_or_default();
             let excerpt: String = source.chars().skip(column.saturating_sub(60)).take(120).collect();

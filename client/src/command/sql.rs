@@ -14,15 +14,15 @@ use sheaf_cluster_runtime::connect::{ClusterChannel, split_addresses};
 use sheaf_cluster_runtime::leader::is_not_leader;
 use sheaf_data_shards::query::wire::QueryResultDecoder;
 use sheaf_errors::{ExecutionError, ExitReason};
-use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
 use sheaf_model_report::format;
 use sheaf_model_report::table::ColumnAlign;
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_sql_functions::default_dialect::catalog::SqlFunctionInfo;
 use sheaf_sql_planner::session::list_functions;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::table_change::ChangeCounts;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::table_change::ChangeCounts;
+use sheaf_sql_syntax::statement::{ScriptStatement, parse_script};
 use sheaf_table_spec::SqlDialect;
 use tonic::{Status, Streaming};
 

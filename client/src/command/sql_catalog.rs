@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use sheaf_job_spec::Job;
 use sheaf_job_spec::file::parse_query_param;
-use sheaf_job_spec::sql_script::references::find_paths;
-use sheaf_job_spec::sql_script::statements::CatalogStatement;
-use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
 use sheaf_proto::v1;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::statement::references::find_paths;
+use sheaf_sql_syntax::statement::statements::CatalogStatement;
+use sheaf_sql_syntax::statement::{ScriptStatement, parse_script};
 use sheaf_table_spec::{JobParam, TableSpec};
 
 use super::python::{CodeSnapshot, pin_job};

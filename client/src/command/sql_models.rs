@@ -15,7 +15,7 @@ use sheaf_model_registry::job_result::{JobResult, PerSplit};
 use sheaf_model_registry::models::ModelRecord;
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{SqlDialect, TableSpec};

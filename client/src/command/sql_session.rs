@@ -3,12 +3,12 @@
 //! The cluster keeps no state between statements, so each query is sent with the tables and views that it mentions.
 
 use sheaf_job_spec::Job;
-use sheaf_job_spec::sql_script::references::{find_references, is_same_name, qualify_references};
-use sheaf_job_spec::sql_script::statements::{CatalogStatement, CreateTarget, ExistingObjectRule, ObjectKind, ShowStatement};
-use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
 use sheaf_proto::v1;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
+use sheaf_sql_syntax::statement::references::{find_references, is_same_name, qualify_references};
+use sheaf_sql_syntax::statement::statements::{CatalogStatement, CreateTarget, ExistingObjectRule, ObjectKind, ShowStatement};
+use sheaf_sql_syntax::statement::{ScriptStatement, parse_script};
 use sheaf_table_spec::{TableSpec, quote_identifier};
 
 use super::print_warning;

@@ -9,9 +9,9 @@ use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::Job;
 use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
-use sheaf_job_spec::sql_script::references::{find_references, is_same_name, qualify_references};
 use sheaf_model_registry::models::ModelRegistry;
-use sheaf_sql_syntax::{PREPARED, SqlQuery};
+use sheaf_sql_spec::{PREPARED, SqlQuery};
+use sheaf_sql_syntax::statement::references::{find_references, is_same_name, qualify_references};
 use sheaf_table_spec::{SqlDialect, TableFormat, TableSpec};
 
 use super::columns::select_no_rows;

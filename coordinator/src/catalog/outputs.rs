@@ -10,11 +10,11 @@ use sheaf_data_formats::lake::delta::write::read_definition;
 use sheaf_data_storage::json_store::join;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
-use sheaf_job_spec::sql_script::statements::{ExistingObjectRule, ObjectKind};
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::open_table::open_table;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
+use sheaf_sql_syntax::statement::statements::{ExistingObjectRule, ObjectKind};
 use sheaf_sql_syntax::table_change::changed_table;
 use sheaf_table_spec::{SparkOutput, TableFormat, TableSpec, WriteMode, WriteOptions};
 

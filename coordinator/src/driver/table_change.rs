@@ -9,7 +9,7 @@ use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;
 use sheaf_model_registry::job_result::{JobResult, ResultState};
-use sheaf_sql_syntax::table_change::ChangeOperation;
+use sheaf_sql_spec::table_change::ChangeOperation;
 
 use super::job_report::JobReportBuilder;
 use super::write_output::describe_writer;

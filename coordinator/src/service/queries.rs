@@ -13,14 +13,15 @@ use sheaf_data_shards::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows,
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::{ErrorCode, ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::Job;
-use sheaf_job_spec::sql_script::statements::CatalogStatement;
 use sheaf_model_registry::models::ModelRegistry;
 use sheaf_model_score::sql_models::pin_models;
 use sheaf_proto::v1::query_service_server::QueryService;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_sql_distributed::{DistributedQueryRunner, ExplainMode};
-use sheaf_sql_syntax::sql_models::{ModelCallScope, SqlModels};
+use sheaf_sql_spec::sql_models::SqlModels;
+use sheaf_sql_syntax::model_calls::expansion::ModelCallScope;
+use sheaf_sql_syntax::statement::statements::CatalogStatement;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;

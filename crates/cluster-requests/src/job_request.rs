@@ -11,7 +11,7 @@ use sheaf_forecast::ExampleSelection;
 use sheaf_job_spec::features::python::max_shard_rows;
 use sheaf_job_spec::{EvaluateSpec, Job, PredictSection, WriteSpec};
 use sheaf_model_registry::models::ModelId;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::{ColumnRoles, JobParam, LabelUse, TableSpec, WriteMode};
 
 pub use crate::predict_request::PredictRequest;
@@ -53,7 +53,7 @@ impl JobRequest {
             }
             table.rules = table.rules.min(previous.rules);
             // Older releases stored the view for point-in-time features (`history`) without its specification.
-            if table.sql.as_deref().map(sheaf_sql_syntax::history::without_spec) == previous.sql.as_deref() {
+            if table.sql.as_deref().map(sheaf_sql_spec::history::without_spec) == previous.sql.as_deref() {
                 table.sql.clone_from(&previous.sql);
             }
         }

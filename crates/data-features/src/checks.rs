@@ -20,7 +20,7 @@ use sheaf_job_spec::{CheckSpec, Job};
 use sheaf_learn_core::program::ProgramSpec;
 use sheaf_learn_statistics::counts::CountsOutput;
 use sheaf_learn_statistics::duplicates::DuplicatesOutput;
-use sheaf_sql_syntax::{PREPARED, SqlQuery};
+use sheaf_sql_spec::{PREPARED, SqlQuery};
 use sheaf_table_spec::{ColumnRoles, TableSpec, quote_identifier};
 
 use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_sql_syntax::time_travel::is_version_of;
+use sheaf_sql_spec::table_copies::is_version_of;
 use sheaf_table_spec::read_rules::ReadRules;
 use sheaf_table_spec::{CsvOptions, DateOrder, TableFormat, TableSpec};
 

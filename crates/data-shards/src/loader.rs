@@ -31,7 +31,7 @@ use sheaf_sql_operators::scan::row_group_pruning::RowGroupPruner;
 use sheaf_sql_planner::frontend::{self, SqlTable};
 use sheaf_sql_planner::rowwise::RowwiseQuery;
 use sheaf_sql_planner::session::create_session;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use tokio::sync::OnceCell;
 
 use crate::file_columns::{self, TableRowGroup};

@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use futures::{Stream, TryStreamExt};
 use sheaf_data_storage::error::DataError;
 pub use sheaf_sql_planner::frontend::JOB_PATH;
-use sheaf_sql_syntax::sql_models::SqlModels;
+use sheaf_sql_spec::sql_models::SqlModels;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::{JobParam, TableSpec};
 use tokio::sync::watch;

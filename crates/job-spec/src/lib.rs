@@ -18,7 +18,6 @@ mod recommender_query;
 pub mod reference;
 mod split;
 pub mod sql_models;
-pub mod sql_script;
 mod table_change;
 pub mod table_versions;
 mod time_split;
@@ -29,8 +28,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_learn::algorithms::warm_start;
-use sheaf_sql_syntax::JobSql;
-use sheaf_sql_syntax::sql_models::SqlModels;
+use sheaf_sql_spec::JobSql;
+use sheaf_sql_spec::sql_models::SqlModels;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::{ColumnRoles, JobParam, ScoringInput, TableFormat, TableSpec, TextOutput, WriteMode, WriteOptions};
 

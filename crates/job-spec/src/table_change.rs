@@ -1,8 +1,9 @@
 //! Jobs that only write rows, including those whose `prepare` is a `MERGE`, `UPDATE`, `DELETE` or `OPTIMIZE`.
 
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::table_change::{TableChange, changed_table, find_table};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::table_change::find_table;
+use sheaf_sql_syntax::table_change::{TableChange, changed_table};
 use sheaf_table_spec::{SchemaMode, WriteMode, WriteOptions};
 
 use crate::{Job, WriteSpec};

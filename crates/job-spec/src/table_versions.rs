@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::time_travel::{self, is_version_of};
+use sheaf_sql_spec::table_copies::is_version_of;
+use sheaf_sql_syntax::time_travel;
 use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::table_version::TableVersion;
 

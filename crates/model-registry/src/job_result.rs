@@ -28,7 +28,7 @@ use sheaf_job_spec::checks::outcome::CheckOutcome;
 use sheaf_learn::algorithms::glm::summary_table::RegressionSummary;
 use sheaf_learn::metrics::{ClassMetrics, ConfusionMatrix, EvaluationCurve};
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_sql_syntax::table_change::ChangeCounts;
+use sheaf_sql_spec::table_change::ChangeCounts;
 use sheaf_table_spec::JobParam;
 use sheaf_table_spec::table_version::TableVersion;
 

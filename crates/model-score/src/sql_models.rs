@@ -19,7 +19,7 @@ use sheaf_model_registry::models::{ModelRegistry, RegistryError};
 use sheaf_sql_operators::expressions::model_source::{BatchScorer, ModelLoader, ModelSource};
 use sheaf_sql_operators::expressions::models::parse_columns;
 use sheaf_sql_planner::session::create_session;
-use sheaf_sql_syntax::sql_models::{ModelOutput, SqlModel, SqlModels};
+use sheaf_sql_spec::sql_models::{ModelOutput, SqlModel, SqlModels};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 

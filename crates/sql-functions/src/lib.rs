@@ -5,7 +5,6 @@
 pub mod aggregates;
 mod collections;
 pub mod default_dialect;
-pub mod error;
 mod java;
 mod lambdas;
 pub mod operators;

@@ -1,9 +1,9 @@
 //! Session settings that change the meaning of SQL: ANSI mode and the time zone.
 
 use sheaf_errors::ErrorCode;
-use sheaf_sql_syntax::spark_settings::SparkSettings;
+use sheaf_sql_spec::error::{SqlError, SqlResult};
+use sheaf_sql_spec::spark_settings::SparkSettings;
 
-use crate::error::{SparkSqlError, SqlResult};
 use crate::values::time_zones::SessionZone;
 
 /// The settings of a Spark session that change the meaning of SQL.
@@ -30,7 +30,7 @@ impl SessionSettings {
     pub fn resolve(stated: &SparkSettings) -> SqlResult<Self> {
         let Some(zone) = SessionZone::parse(&stated.time_zone) else {
             let message = format!("the time zone `{:.100}` of the SESSION hint is not valid", stated.time_zone);
-            let error = SparkSqlError::new(message, "write a region such as 'Europe/Paris', or an offset such as '+01:00'");
+            let error = SqlError::new(message, "write a region such as 'Europe/Paris', or an offset such as '+01:00'");
             return Err(error.with_code(ErrorCode::SyntaxError));
         };
         Ok(Self { is_legacy: stated.is_legacy, zone })

@@ -18,7 +18,7 @@ use datafusion::prelude::SessionContext;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::JobParam;
 
 use crate::frontend::{SqlTable, SqlView, message, plan_without_bundles};

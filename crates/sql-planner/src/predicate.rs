@@ -4,12 +4,11 @@
 //! change the structure of that query.
 
 use sheaf_errors::JobError;
-use sheaf_sql_spark::syntax::check_expression;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::nesting_limit::{self, MAX_SQL_BYTES};
+use sheaf_sql_syntax::spark::check_expression;
 
-use crate::frontend::{message, spark};
-use crate::parser::nesting_limit::{self, MAX_SQL_BYTES};
-use crate::workarounds::distinct_from_precedence;
+use crate::frontend::{message, parse, spark};
 
 /// Checks that `sql` is a single SQL expression. `path` is the job file key that errors point to. Column and function
 /// names are resolved later, when the query is planned.
@@ -26,7 +25,7 @@ pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
     nesting_limit::check(sql, path)?;
     let to_job_error =
         |e| JobError::at(path, message(&e)).hint("write a single condition, for example `amount > 0 AND city = 'bern'`");
-    let mut parser = distinct_from_precedence::parser(sql).map_err(to_job_error)?;
+    let mut parser = parse::parser(sql).map_err(to_job_error)?;
     match parser.parse_into_expr().map_err(to_job_error)?.alias {
         None => Ok(()),
         Some(alias) => Err(JobError::at(path, format!("a condition cannot have an alias; remove `AS {alias}`"))),

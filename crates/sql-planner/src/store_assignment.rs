@@ -2,7 +2,7 @@
 
 use arrow::datatypes::DataType;
 use sheaf_sql_functions::values::types::{canonical_type, map_types, type_name};
-use sheaf_sql_syntax::sql_tokens::SESSION_HINT;
+use sheaf_sql_spec::sql_tokens::SESSION_HINT;
 use sheaf_table_spec::{SqlDialect, quote_literal};
 
 /// Returns whether a type is converted. Text never becomes a number, and only Spark's dialect drops a fraction.

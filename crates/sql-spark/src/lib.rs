@@ -1,7 +1,7 @@
-//! Spark's SQL dialect: a parser, and a translator to Sheaf's default dialect.
+//! Spark's SQL dialect: the translator from its syntax tree to Sheaf's default dialect.
 //!
 //! The semantics are Spark 4's, by default with ANSI mode on and UTC as the session time zone. The translator is an
 //! allow-list: whatever it cannot give Spark's meaning is rejected by name.
 
-pub mod syntax;
+pub mod formula;
 pub mod translate;

@@ -2,17 +2,10 @@
 //!
 //! The crate is pure, and does not depend on DataFusion, so that job files can be checked without the engine.
 
-pub mod frame_column;
-pub mod history;
-pub mod job_sql;
-pub mod spark_quotes;
-pub mod spark_settings;
-pub mod sql_models;
-pub mod sql_query;
-pub mod sql_tokens;
+pub mod default_dialect;
+pub mod model_calls;
+pub mod spark;
+pub mod statement;
 pub mod syntax_tree;
 pub mod table_change;
 pub mod time_travel;
-
-pub use job_sql::{JobSql, PREPARED};
-pub use sql_query::SqlQuery;

@@ -5,13 +5,11 @@
 
 use std::ops::Range;
 
-use serde::{Deserialize, Serialize};
 use sheaf_errors::JobError;
+use sheaf_sql_spec::sql_query::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
+use sheaf_sql_spec::table_change::ChangeOperation;
 use sheaf_table_spec::sql_dialect::SqlDialect;
-use sheaf_table_spec::table::TableSpec;
-
-use crate::sql_query::SqlQuery;
-use crate::sql_tokens::SqlTokens;
 
 /// Spark's random functions. Their values depend on the query, and conditions are evaluated by two queries.
 const RANDOM_FUNCTIONS: [&str; 7] = ["rand", "randn", "random", "uniform", "randstr", "uuid", "monotonically_increasing_id"];
@@ -19,43 +17,15 @@ const RANDOM_FUNCTIONS: [&str; 7] = ["rand", "randn", "random", "uniform", "rand
 /// Join keys are searched within this many pairs of parentheses.
 const MAX_KEY_DEPTH: usize = 8;
 
-/// The kind of a statement.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ChangeOperation {
-    /// `MERGE INTO`.
-    Merge,
-    /// `UPDATE`.
-    Update,
-    /// `DELETE FROM`.
-    Delete,
-    /// `OPTIMIZE`, which compacts files and changes no row.
-    Optimize,
-    /// An overwrite whose `replace_where` selects rows within files. It runs as a generated `MERGE`.
-    Replace,
-}
-
-impl ChangeOperation {
-    /// Returns the keyword, which is also the operation's name in the Delta log.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Merge => "MERGE",
-            Self::Update => "UPDATE",
-            Self::Delete => "DELETE",
-            Self::Optimize => "OPTIMIZE",
-            Self::Replace => "WRITE",
-        }
-    }
-
-    fn usage(self) -> &'static str {
-        match self {
-            Self::Merge | Self::Replace => {
-                "write MERGE INTO table USING source ON condition, and then WHEN MATCHED THEN UPDATE SET … or DELETE, WHEN NOT \
+fn usage(operation: ChangeOperation) -> &'static str {
+    match operation {
+        ChangeOperation::Merge | ChangeOperation::Replace => {
+            "write MERGE INTO table USING source ON condition, and then WHEN MATCHED THEN UPDATE SET … or DELETE, WHEN NOT \
                  MATCHED THEN INSERT …, or WHEN NOT MATCHED BY SOURCE THEN UPDATE SET … or DELETE"
-            }
-            Self::Update => "write UPDATE table SET column = value, … [WHERE condition]; to join another table, use MERGE",
-            Self::Delete => "write DELETE FROM table [WHERE condition]; to join another table, use MERGE",
-            Self::Optimize => "write OPTIMIZE table [WHERE condition]; ZORDER BY is not supported",
         }
+        ChangeOperation::Update => "write UPDATE table SET column = value, … [WHERE condition]; to join another table, use MERGE",
+        ChangeOperation::Delete => "write DELETE FROM table [WHERE condition]; to join another table, use MERGE",
+        ChangeOperation::Optimize => "write OPTIMIZE table [WHERE condition]; ZORDER BY is not supported",
     }
 }
 
@@ -115,21 +85,6 @@ pub enum ChangeAction {
     AssignByPosition(Vec<String>),
 }
 
-/// The effect of a statement. The names are those of Spark's result.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeCounts {
-    /// The sum of the next three counts.
-    pub num_affected_rows: u64,
-    /// The number of updated rows.
-    pub num_updated_rows: u64,
-    /// The number of deleted rows.
-    pub num_deleted_rows: u64,
-    /// The number of inserted rows.
-    pub num_inserted_rows: u64,
-    /// The number of data files that were rewritten or dropped.
-    pub num_removed_files: u64,
-}
-
 /// Returns the name of the target if a statement changes a table. The rest of the statement is not checked.
 pub fn changed_table(sql: &SqlQuery) -> Option<String> {
     let mut parser = ChangeParser::new(sql);
@@ -146,22 +101,6 @@ pub fn history_request(sql: &SqlQuery) -> Option<(String, Option<usize>)> {
     parser.is_at_end().then_some((table, limit))
 }
 
-/// Returns the table of files that a statement names. `path` is the statement's path in errors.
-pub fn find_table<'t>(tables: &'t [TableSpec], name: &str, path: &str) -> Result<&'t TableSpec, JobError> {
-    let exact = tables.iter().rfind(|table| table.name == name);
-    match exact.or_else(|| tables.iter().rfind(|table| table.name.eq_ignore_ascii_case(name))) {
-        Some(table) if !table.path.is_empty() => Ok(table),
-        Some(_) => Err(not_delta_error(name, path)),
-        None => Err(JobError::at(path, format!("table `{name}` not found")).hint("create it, or pass --table NAME=PATH")),
-    }
-}
-
-/// Returns the error for a statement that names a view, or a table of another format.
-pub fn not_delta_error(name: &str, path: &str) -> JobError {
-    JobError::at(path, format!("`{name}` is not a Delta table, which this statement needs"))
-        .hint("copy its rows with CREATE TABLE … USING delta AS SELECT …, or in a job with `format: delta`")
-}
-
 impl TableChange {
     /// Parses a statement. Returns `None` if it is of another kind.
     pub fn parse(sql: &SqlQuery, path: &str) -> Result<Option<Self>, JobError> {
@@ -170,7 +109,7 @@ impl TableChange {
         let Some(change) = parser.take_change(operation).filter(|_| parser.is_at_end()) else {
             let rest = parser.tokens.text(parser.rest.clone());
             let place = if rest.is_empty() { "its end".to_owned() } else { format!("`{rest:.40}`") };
-            return Err(JobError::at(path, format!("{} has a syntax error at {place}", operation.name())).hint(operation.usage()));
+            return Err(JobError::at(path, format!("{} has a syntax error at {place}", operation.name())).hint(usage(operation)));
         };
 
         let groups = [&change.matched, &change.source_only, &change.target_only];

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use sheaf_errors::JobError;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_spec::table_copies::name_copy;
 use sheaf_table_spec::table_version::parse_as_of;
 use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
-
-use crate::SqlQuery;
-use crate::sql_tokens::{SqlTokens, TokenKind};
 
 /// The keywords that can follow a table without being its alias.
 const CLAUSE_KEYWORDS: &str = "anti asof cluster cross distribute except fetch full group having inner intersect join lateral \
@@ -177,14 +177,4 @@ impl ClauseExpander<'_> {
                 .hint("write VERSION AS OF 3 or TIMESTAMP AS OF '2026-05-01 12:00:00'")),
         }
     }
-}
-
-/// Returns the name of the copy of a table at a version or time. It has no dot, which would make it a qualified name.
-fn name_copy(table: &str, version: &str) -> String {
-    format!("{table}@{}", version.to_lowercase()).replace('.', ":")
-}
-
-/// Returns whether a name is that of `table`, or of one of its copies.
-pub fn is_version_of(name: &str, table: &str) -> bool {
-    name == table || name.starts_with(&name_copy(table, ""))
 }

@@ -60,7 +60,7 @@ def parse(rule: str, text: str) -> Node:
 
 
 def parse_statement(text: str) -> tuple[dict[str, Any], Node]:
-    """Returns the action and the tree of a statement, as in `crates/job-spec/src/sql_script/session.rs`."""
+    """Returns the action and the tree of a statement, as in `crates/sql-syntax/src/statement/session.rs`."""
     statement = _decode("statement", text)
     return statement["action"], statement["tree"]
 

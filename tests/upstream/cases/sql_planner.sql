@@ -4,7 +4,7 @@
 -- case: distinct_from_precedence
 -- `IS DISTINCT FROM` takes a following AND or OR into its right operand.
 -- Upstream: apache/datafusion#23692; fixed by apache/datafusion-sqlparser-rs#2436
--- workaround: crates/sql-planner/src/workarounds/distinct_from_precedence.rs
+-- workaround: crates/sql-syntax/src/default_dialect/distinct_from_precedence.rs
 -- actual: true
 -- correct: false
 SELECT true IS DISTINCT FROM true AND false;

@@ -3,7 +3,7 @@
 use sheaf_data_features::table_change::{AffectedFiles, ChangePlanner};
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;
-use sheaf_sql_syntax::table_change::ChangeOperation;
+use sheaf_sql_spec::table_change::ChangeOperation;
 
 use super::{ValidatedJobPlan, ValidationSources, describe_plan, output_sections};
 

@@ -10,9 +10,9 @@ use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::Job;
-use sheaf_job_spec::sql_script::statements::{CreateTarget, DropStatement, ExistingObjectRule, ObjectKind, TableDeclaration};
 use sheaf_sql_planner::parser::number_literals::{check_literals, with_exact_decimals};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::statement::statements::{CreateTarget, DropStatement, ExistingObjectRule, ObjectKind, TableDeclaration};
 use sheaf_table_spec::{SchemaMode, SqlDialect, TableFormat, TableSpec, WriteMode};
 
 use super::runner::{StatementOutcome, StatementRunner};

@@ -6,8 +6,8 @@ use std::ops::Range;
 use arrow_schema::DataType;
 use sheaf_sql_planner::parser::number_literals::{split_values, type_literal};
 use sheaf_sql_planner::store_assignment::{assign_sql, cast_sql};
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
 use sheaf_table_spec::SqlDialect;
 
 /// Gives aliases to the repeated items of a select list, as in `SELECT id, NULL, NULL`. Spark's dialect needs none.

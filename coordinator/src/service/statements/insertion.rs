@@ -5,12 +5,12 @@ use sheaf_data_formats::types::{ColumnSpec, prepared_type};
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::catalog::TABLE_SCHEME;
-use sheaf_job_spec::sql_script::references::is_same_name;
-use sheaf_job_spec::sql_script::statements::InsertStatement;
 use sheaf_sql_planner::frontend::spark::describe_type;
 use sheaf_sql_planner::parser::number_literals::{check_literals, has_decimal, with_exact_decimals};
 use sheaf_sql_planner::store_assignment::{assign_sql, assignment_hint, can_assign, cast_sql};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::statement::references::is_same_name;
+use sheaf_sql_syntax::statement::statements::InsertStatement;
 use sheaf_table_spec::{SchemaMode, SqlDialect, TableSpec, WriteMode};
 
 use super::inserted_rows::{convert_values, name_repeated_items};

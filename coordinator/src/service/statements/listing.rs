@@ -7,9 +7,9 @@ use sheaf_data_formats::lake::delta::history::read_detail;
 use sheaf_data_formats::lake::delta::maintenance::read_properties;
 use sheaf_data_formats::lake::iceberg::list_catalog_tables;
 use sheaf_errors::ExecutionError;
-use sheaf_job_spec::sql_script::statements::{ObjectKind, ShowStatement};
 use sheaf_sql_planner::frontend::spark::describe_type;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::statement::statements::{ObjectKind, ShowStatement};
 use sheaf_table_spec::{quote_identifier, quote_literal};
 
 use super::maintenance::{list_expired_files, locate_table};

@@ -9,8 +9,8 @@ use sheaf_data_formats::lake::delta::vacuum;
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;
-use sheaf_job_spec::sql_script::statements::TableMaintenance;
-use sheaf_sql_syntax::table_change::not_delta_error;
+use sheaf_sql_spec::table_change::not_delta_error;
+use sheaf_sql_syntax::statement::statements::TableMaintenance;
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::table_version::{VersionSelector, parse_as_of};
 

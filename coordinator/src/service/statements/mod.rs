@@ -12,9 +12,9 @@ mod runner;
 
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::Job;
-use sheaf_job_spec::sql_script::statements::{CatalogStatement, ObjectKind};
-use sheaf_job_spec::sql_script::{ScriptStatement, parse_script};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::statement::statements::{CatalogStatement, ObjectKind};
+use sheaf_sql_syntax::statement::{ScriptStatement, parse_script};
 use sheaf_sql_syntax::table_change::changed_table;
 
 use self::runner::StatementRunner;

@@ -14,8 +14,8 @@ use sheaf_job_spec::Job;
 use sheaf_job_spec::catalog::CatalogSettings;
 use sheaf_model_score::sql_models::pin_job_models;
 use sheaf_numeric::canonical_json::hash_bytes;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
 use sheaf_table_spec::{JobParam, SqlDialect, UUID_SEED, WriteMode};
 use tonic::Status;
 

@@ -11,7 +11,7 @@ use sheaf_model_registry::job_history::abbreviate;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::TableSpec;
 
 use super::budget::limit_list;

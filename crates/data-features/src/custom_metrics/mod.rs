@@ -12,7 +12,7 @@ use sheaf_job_spec::Job;
 use sheaf_learn::metrics::formula::{CustomMetrics, MetricFormula};
 use sheaf_learn::model::Model;
 use sheaf_model_spec::task::{OutputColumn, OutputKind, PredictionTask};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 
 use crate::encoding::metric_term::{MetricTerm, TermInput};
 use crate::encoding::{AuxiliaryColumn, EncodingSpec};

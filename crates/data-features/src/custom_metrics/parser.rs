@@ -10,9 +10,9 @@ use datafusion::sql::sqlparser::ast::{DataType, Expr, Function, FunctionArg, Fun
 use sheaf_errors::JobError;
 use sheaf_learn::metrics::formula::{FUNCTIONS, MetricFormula};
 use sheaf_sql_planner::frontend::{message, spark};
-use sheaf_sql_planner::parser::nesting_limit::MAX_SQL_DEPTH;
 use sheaf_sql_planner::predicate;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::nesting_limit::MAX_SQL_DEPTH;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 const AGGREGATES: [&str; 6] = ["sum", "avg", "mean", "count", "min", "max"];

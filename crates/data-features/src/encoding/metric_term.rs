@@ -9,7 +9,7 @@ use arrow::datatypes::{Field, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::JobParam;
 
 use crate::encoding::{EncodingSpec, ModelPredictor, column_reader};

@@ -24,9 +24,9 @@ use sheaf_sql_functions::default_dialect::CLOCK_FUNCTIONS;
 use sheaf_sql_planner::frontend::plan_expression;
 use sheaf_sql_planner::frontend::spark::{self, BoundExpression};
 use sheaf_sql_planner::optimizer::conditional_calls::expand_conditional_calls;
-use sheaf_sql_planner::parser::nesting_limit;
 use sheaf_sql_planner::session::create_session;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::nesting_limit;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 use crate::features::FitError;

@@ -13,7 +13,7 @@ use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::scoring::JobQuery;
 use sheaf_sql_planner::frontend::to_sql_views;
 use sheaf_sql_planner::open_table::partition_filter::{PartitionSelection, SqlPartitionFilter};
-use sheaf_sql_syntax::{PREPARED, SqlQuery};
+use sheaf_sql_spec::{PREPARED, SqlQuery};
 use sheaf_table_spec::{TableFormat, TableSpec, WriteMode};
 
 use crate::plan::replan;

@@ -9,7 +9,7 @@ use sheaf_errors::JobError;
 use sheaf_job_spec::Job;
 use sheaf_sql_planner::frontend::scoring::JobQuery;
 use sheaf_sql_planner::frontend::{SqlView, to_sql_views, view_dependencies};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::{SqlDialect, TableSpec};
 
 /// Returns the table's `max_error_fraction`, if it can be exceeded.

@@ -33,7 +33,7 @@ use sheaf_numeric::hash::ValueHasher;
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger, merge_optional};
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::select_all_sql;
-use sheaf_sql_syntax::JobSql;
+use sheaf_sql_spec::JobSql;
 use sheaf_table_spec::column_names::respell;
 
 use crate::encoding::prepared::PreparedShard;

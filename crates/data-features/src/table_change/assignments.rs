@@ -8,8 +8,8 @@ use sheaf_errors::JobError;
 use sheaf_errors::suggest::{closest_name, suggest_name};
 use sheaf_sql_planner::parser::number_literals::{check_literals, has_decimal, type_literal};
 use sheaf_sql_planner::store_assignment::{assign_sql, assignment_hint, can_assign, cast_sql};
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
 use sheaf_sql_syntax::table_change::{ChangeAction, ChangeClause};
 use sheaf_table_spec::{SqlDialect, quote_identifier, quote_literal};
 

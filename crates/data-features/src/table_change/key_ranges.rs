@@ -12,7 +12,7 @@ use datafusion::common::{Column, DataFusionError, ScalarValue};
 use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_data_formats::lake::snapshot::TableSnapshot;
 use sheaf_data_formats::types;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_syntax::table_change::list_join_keys;
 
 use super::assignments::find_field;

@@ -37,9 +37,10 @@ use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::select_all_sql;
 use sheaf_sql_planner::open_table::count_rows;
 use sheaf_sql_planner::open_table::partition_filter::PartitionSelection;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
-use sheaf_sql_syntax::table_change::{ChangeOperation, TableChange, find_table, may_read_table, not_delta_error};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
+use sheaf_sql_spec::table_change::{ChangeOperation, find_table, not_delta_error};
+use sheaf_sql_syntax::table_change::{TableChange, may_read_table};
 use sheaf_table_spec::{FileSelection, TableSpec};
 
 use self::assignments::{ClauseResolver, add_fields};

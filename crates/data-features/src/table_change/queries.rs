@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use arrow::datatypes::{FieldRef, Fields};
 use sheaf_data_formats::table::row_position::first_position;
 use sheaf_sql_planner::parser::number_literals::with_exact_decimals;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::table_change::{ChangeCounts, MergeSource, TableChange};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::table_change::ChangeCounts;
+use sheaf_sql_syntax::table_change::{MergeSource, TableChange};
 use sheaf_table_spec::{FileSelection, SqlDialect, TableSpec, quote_identifier};
 
 use super::assignments::{ColumnAssignment, ResolvedClause, assign, cast};

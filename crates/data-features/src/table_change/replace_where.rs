@@ -14,7 +14,7 @@ use sheaf_errors::ErrorKind;
 use sheaf_job_spec::{Job, WriteSpec};
 use sheaf_sql_planner::frontend::select_all_sql;
 use sheaf_sql_planner::open_table::partition_filter::PartitionSelection;
-use sheaf_sql_syntax::{PREPARED, SqlQuery};
+use sheaf_sql_spec::{PREPARED, SqlQuery};
 use sheaf_table_spec::{TableFormat, TableSpec, WriteMode, WriteOptions};
 
 use crate::plan::write_scope::WritingJob;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
 use sheaf_table_spec::{JobParam, TableSpec};
 
 /// The rows to select from a database.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::ObjectVersion;
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::table_change::{ChangeCounts, ChangeOperation};
+use sheaf_sql_spec::table_change::{ChangeCounts, ChangeOperation};
 
 use crate::columns::batches::cast_strict;
 use crate::source::StoredView;

@@ -21,8 +21,8 @@ use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::{self, SqlTable, bundles, result_order};
 use sheaf_sql_planner::open_table;
 use sheaf_sql_planner::parser::number_literals::EXACT_DECIMALS_HINT;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_models::SqlModels;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_models::SqlModels;
 use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonCall;
 

@@ -19,7 +19,7 @@ use sheaf_errors::JobError;
 use sheaf_sql_operators::rules::substitute_operators;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::{frontend, rowwise};
-use sheaf_sql_syntax::JobSql;
+use sheaf_sql_spec::JobSql;
 use tokio::sync::watch;
 
 use super::planned_query::AdhocQueryPlan;

@@ -20,8 +20,11 @@ use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::{self, PlannedQuery, SqlTable, SqlView, bundles};
 use sheaf_sql_planner::open_table::partition_filter::to_memory_table;
 use sheaf_sql_planner::open_table::{self, PruningQuery};
-use sheaf_sql_syntax::table_change::{find_table, history_request, not_delta_error};
-use sheaf_sql_syntax::{SqlQuery, time_travel};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::table_change::{find_table, not_delta_error};
+use sheaf_sql_spec::table_copies::is_version_of;
+use sheaf_sql_syntax::table_change::history_request;
+use sheaf_sql_syntax::time_travel;
 use sheaf_table_spec::TableSpec;
 
 use super::{QueryRequest, to_data_error};
@@ -139,7 +142,7 @@ impl AdhocQueryPlan {
     /// Returns the warnings for the user, including one for each unused table.
     pub fn warnings(&self, request: &QueryRequest) -> Vec<String> {
         // Unused views are not reported, because their use is not tracked.
-        let is_read = |name: &String| self.query.tables.iter().any(|read| time_travel::is_version_of(read, name));
+        let is_read = |name: &String| self.query.tables.iter().any(|read| is_version_of(read, name));
         let unused_tables = request.tables.iter().filter(|t| t.sql.is_none() && !is_read(&t.name));
         let unused_tables = unused_tables.map(|t| format!("tables.{}: the query does not read this table", t.name));
         let table_warnings = self.tables.iter().flat_map(|(_, table)| table.warnings.clone());

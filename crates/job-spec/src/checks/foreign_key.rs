@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
-use sheaf_sql_syntax::PREPARED;
+use sheaf_sql_spec::PREPARED;
 
 use super::{
     COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, RowPredicate,

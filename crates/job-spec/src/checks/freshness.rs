@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
-use sheaf_sql_syntax::PREPARED;
+use sheaf_sql_spec::PREPARED;
 use sheaf_table_spec::duration::JobDuration;
 
 use super::{

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_errors::JobError;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{JobParam, quote_identifier, quote_literal};
 

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use sheaf_errors::JobError;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
-use sheaf_sql_syntax::{PREPARED, SqlQuery, history};
+use sheaf_sql_spec::{PREPARED, SqlQuery, history};
 use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::feature_type::FeatureType;
 

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, MAX, MIN, RowPredicate,

@@ -5,7 +5,7 @@
 //! path, so source locations are recorded and looked up under the standard name.
 
 use serde_json::{Value, json};
-use sheaf_sql_syntax::history;
+use sheaf_sql_spec::history;
 
 /// A key that has a standard name and a deprecated name.
 pub struct KeyAlias {

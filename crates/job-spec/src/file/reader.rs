@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use sheaf_errors::suggest::closest_name;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::SqlDialect;
 
 use super::key_aliases::standard_key;

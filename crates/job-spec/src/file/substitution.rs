@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 use super::suggest::did_you_mean;

@@ -6,10 +6,10 @@ use std::ops::Range;
 use arrow_schema::Schema;
 use serde_json::{Map, Value};
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_models::STATEMENT_PATH;
-use sheaf_sql_syntax::sql_models::calls::parse_reference;
-use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_models::STATEMENT_PATH;
+use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_syntax::model_calls::calls::parse_reference;
 use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
 
 use super::model_options::ModelOptions;

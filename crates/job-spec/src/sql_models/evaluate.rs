@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use sheaf_learn::metrics::{ConfusionMatrix, canonical_name, default_metric_names};
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::{TableSpec, quote_identifier, quote_literal};
 
 use crate::Job;

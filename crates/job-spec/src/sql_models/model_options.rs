@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use sheaf_errors::JobError;
 use sheaf_learn::registry::{self, LearnerLookup, ParameterLookup, RegistryEntry};
 use sheaf_model_spec::task::PredictionTask;
-use sheaf_sql_syntax::sql_models::STATEMENT_PATH;
+use sheaf_sql_spec::sql_models::STATEMENT_PATH;
 use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::feature_type::FeatureType;
 

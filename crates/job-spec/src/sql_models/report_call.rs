@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_models::STATEMENT_PATH;
-use sheaf_sql_syntax::sql_models::calls::parse_table_function;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_models::STATEMENT_PATH;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
+use sheaf_sql_syntax::model_calls::calls::parse_table_function;
 use sheaf_table_spec::{JobParam, TableSpec};
 
 use crate::Job;

@@ -19,7 +19,7 @@ use sheaf_learn_statistics::examples::ExamplesOutput;
 use sheaf_learn_statistics::vocabulary::VocabularyValue;
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_numeric::target_transform::TargetTransform;
-use sheaf_sql_syntax::table_change::ChangeCounts;
+use sheaf_sql_spec::table_change::ChangeCounts;
 use sheaf_table_spec::table_version::TableVersion;
 use sheaf_table_spec::{JobParam, TableFormat};
 

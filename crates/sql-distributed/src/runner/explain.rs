@@ -6,8 +6,8 @@ use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray}
 use datafusion::common::human_readable_size;
 use sheaf_data_shards::query::{DISPLAY_TEXT_KEY, QueryProgress, QueryRequest, QueryRows, QueryRunner};
 use sheaf_data_storage::error::DataError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
 use tokio::sync::watch;
 
 use crate::DistributedQueryRunner;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use sheaf_data_storage::error::DataError;
-use sheaf_sql_syntax::sql_models::{ModelOutput, SqlModel};
+use sheaf_sql_spec::sql_models::{ModelOutput, SqlModel};
 
 /// A model that scores batches.
 pub trait BatchScorer: Send + Sync {

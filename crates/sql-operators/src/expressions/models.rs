@@ -21,7 +21,7 @@ use sheaf_data_formats::convert::{convert, default_parse_options};
 use sheaf_data_formats::types;
 use sheaf_errors::JobError;
 use sheaf_sql_core::blocking::run_blocking;
-use sheaf_sql_syntax::sql_models::{ModelOutput, SqlModel, SqlModels};
+use sheaf_sql_spec::sql_models::{ModelOutput, SqlModel, SqlModels};
 
 use crate::expressions::model_source::{BatchScorer, ModelLoader, ModelSource};
 

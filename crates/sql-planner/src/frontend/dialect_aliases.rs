@@ -10,8 +10,7 @@ use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CaseWhen, CastKind, DataType, DateTimeField, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
     NullTreatment, ObjectNamePart, Value, WindowFrameBound, WindowSpec, WindowType,
 };
-
-use crate::parser::syntax_nodes::function_call;
+use sheaf_sql_syntax::default_dialect::syntax_nodes::function_call;
 
 /// Date part functions of other dialects, each with its `date_part` field.
 const DATE_PART_FUNCTIONS: &[(&str, &str)] = &[

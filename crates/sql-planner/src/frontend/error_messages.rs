@@ -3,8 +3,7 @@
 
 use datafusion::common::DataFusionError;
 use sheaf_errors::{CodedError, ErrorCode};
-
-use crate::parser::nesting_limit::MAX_SQL_DEPTH;
+use sheaf_sql_syntax::default_dialect::nesting_limit::MAX_SQL_DEPTH;
 
 /// Returns the message of a DataFusion error in Sheaf's style: lower case, without the error kind prefix or a final
 /// period.

@@ -1,7 +1,7 @@
 //! Adapts the SQL of point-in-time features to the column types of their tables, and warns about time zones.
 //!
 //! The `point_in_time` section of a job file defines aggregates over the events that precede each row. It is compiled to a
-//! view, which is specialized here when the types are known. See [`sheaf_sql_syntax::history`].
+//! view, which is specialized here when the types are known. See [`sheaf_sql_spec::history`].
 
 use std::borrow::Cow;
 
@@ -13,8 +13,8 @@ use sheaf_data_formats::parquet_file::ParquetFile;
 use sheaf_data_formats::table::{OpenTable, TableFileStats};
 use sheaf_data_formats::types;
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::history::SECTION;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::history::SECTION;
 use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::column_names::{match_column, respell};
 

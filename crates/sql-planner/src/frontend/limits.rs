@@ -16,10 +16,10 @@ use datafusion::sql::sqlparser::ast::{self, VisitorMut, WindowSpec, WindowType};
 use sheaf_errors::JobError;
 use sheaf_sql_core::bundle_schema;
 use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::message;
 use crate::optimizer::inlining_barrier::add_barrier;
-use crate::parser::walk::walk;
 
 /// The maximum number of plan nodes, with views and CTEs inlined.
 const MAX_NODES: usize = 4_000;

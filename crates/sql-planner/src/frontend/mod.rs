@@ -14,7 +14,7 @@ mod error_messages;
 pub mod history;
 pub(crate) mod limits;
 mod params;
-mod parse;
+pub(crate) mod parse;
 pub(crate) mod partition_predicates;
 mod planning_cost;
 mod planning_errors;
@@ -48,12 +48,13 @@ use futures::future::BoxFuture;
 use sheaf_errors::{ErrorKind, JobError};
 use sheaf_sql_core::deadline;
 use sheaf_sql_core::traversal::PlanTraversal;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::distinct_from_precedence;
 use sheaf_table_spec::python::PythonTable;
 use sheaf_table_spec::{JobParam, SqlDialect, quote_identifier};
 
 use crate::parser::number_literals::{EXACT_DECIMALS_HINT, find_literal_warning, has_decimal};
-use crate::workarounds::{distinct_from_precedence, opaque_subplans};
+use crate::workarounds::opaque_subplans;
 use bundles::ColumnBundles;
 pub(crate) use catalog::require_exact_names;
 use catalog::{QueryScope, ViewRegistry};
@@ -141,7 +142,7 @@ pub struct PlannedQuery {
 
 /// Parses and plans one expression over the rows of `schema`, with the meaning that it has in a query.
 pub fn plan_expression(session: &SessionContext, sql: &str, schema: &DFSchema) -> Result<Expr, DataFusionError> {
-    let mut parsed = distinct_from_precedence::parser(sql)?.parse_into_expr()?;
+    let mut parsed = parse::parser(sql)?.parse_into_expr()?;
     distinct_from_precedence::restore(&mut parsed.expr);
     name_case::respell_expression(&mut parsed.expr, schema).map_err(|error| DataFusionError::Plan(error.message))?;
     let planned = session.state_ref().read().create_logical_expr_from_sql_expr(parsed, schema)?;

@@ -9,9 +9,8 @@ use std::ops::ControlFlow;
 use chrono::{DateTime, NaiveDate, SecondsFormat};
 use datafusion::sql::sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr, Statement, TimezoneInfo, Value};
 use sheaf_errors::JobError;
+use sheaf_sql_syntax::default_dialect::walk::visit_expressions;
 use sheaf_table_spec::{JobParam, UUID_SEED};
-
-use crate::parser::walk::visit_expressions;
 
 /// Name of the built-in parameter that holds the job's timestamp.
 pub(crate) const NOW: &str = "now";

@@ -3,14 +3,19 @@
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 
-use datafusion::sql::parser::Statement;
+use datafusion::sql::parser::{DFParser, DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{self, Ident, ObjectName, TableAlias, TableFactor, VisitorMut};
 use sheaf_errors::{ErrorCode, JobError};
+use sheaf_sql_syntax::default_dialect::distinct_from_precedence;
+use sheaf_sql_syntax::default_dialect::nesting_limit::{self, MAX_SQL_BYTES};
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::error_messages::message;
-use crate::parser::nesting_limit::{self, MAX_SQL_BYTES};
-use crate::parser::walk::walk;
-use crate::workarounds::distinct_from_precedence;
+
+/// Returns a parser for `sql`. Its output must pass through [`distinct_from_precedence::restore`].
+pub(crate) fn parser(sql: &str) -> datafusion::common::Result<DFParser<'static>> {
+    DFParserBuilder::new(distinct_from_precedence::tokenize(sql)?).with_recursion_limit(nesting_limit::MAX_SQL_DEPTH).build()
+}
 
 /// Parses `sql`, which must be exactly one SELECT statement.
 pub(super) fn parse(sql: &str, path: &str) -> Result<ast::Statement, JobError> {
@@ -21,7 +26,7 @@ pub(super) fn parse(sql: &str, path: &str) -> Result<ast::Statement, JobError> {
         ));
     }
     nesting_limit::check(sql, path)?;
-    let mut parser = distinct_from_precedence::parser(sql).map_err(|e| JobError::at(path, message(&e)))?;
+    let mut parser = parser(sql).map_err(|e| JobError::at(path, message(&e)))?;
     let mut statements = parser.parse_statements().map_err(|e| syntax_error(sql, message(&e), path))?;
     let statement = statements.pop_front().ok_or_else(|| JobError::at(path, "the SQL is empty"))?;
     if !statements.is_empty() {

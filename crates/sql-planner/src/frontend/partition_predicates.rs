@@ -11,14 +11,14 @@ use datafusion::sql::sqlparser::ast::{
     TableWithJoins, VisitorMut,
 };
 use sheaf_data_formats::types::ColumnSpec;
-use sheaf_sql_spark::syntax::is_same_name;
-use sheaf_sql_spark::syntax::outline::QueryOutline;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::asof_syntax::is_asof;
+use sheaf_sql_syntax::default_dialect::walk::walk;
+use sheaf_sql_syntax::spark::is_same_name;
+use sheaf_sql_syntax::spark::outline::QueryOutline;
 use sheaf_table_spec::SqlDialect;
 
 use super::{SqlView, parse, validation};
-use crate::parser::walk::walk;
-use crate::workarounds::asof_syntax::is_asof;
 
 /// The name of the file index column that a probe query selects. The slashes make a collision with a real column
 /// unlikely.

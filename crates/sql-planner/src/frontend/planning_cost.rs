@@ -11,10 +11,10 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{Select, Statement, VisitorMut};
 use sheaf_errors::JobError;
 use sheaf_sql_core::traversal::PlanTraversal;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::limits::MAX_COLUMNS;
 use super::message;
-use crate::parser::walk::walk;
 
 /// The maximum sum of the squared widths of all SELECT lists, aggregates and DISTINCTs. Two nodes of 10,000 columns
 /// reach it.

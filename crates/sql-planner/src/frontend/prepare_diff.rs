@@ -2,8 +2,8 @@
 //! produces a job's rows from its input tables.
 
 use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement};
-use sheaf_sql_spark::syntax::outline::ColumnDefinitions;
-use sheaf_sql_syntax::{JobSql, SqlQuery};
+use sheaf_sql_spec::{JobSql, SqlQuery};
+use sheaf_sql_syntax::spark::outline::ColumnDefinitions;
 
 use super::{parse, select_all_sql};
 

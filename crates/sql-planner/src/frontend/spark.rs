@@ -10,21 +10,21 @@ use datafusion::logical_expr::{Expr, ExprSchemable};
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::{ExprWithAlias, SelectItem, Statement};
 use sheaf_errors::JobError;
-use sheaf_sql_functions::error::SparkSqlError;
 use sheaf_sql_functions::values::types::{canonical_type, timestamp_type, type_name};
 use sheaf_sql_operators::expressions::models::ModelFunc;
 use sheaf_sql_operators::python::PythonFunc;
-use sheaf_sql_spark::syntax::formula::quote_aggregate_arguments;
+use sheaf_sql_spark::formula::quote_aggregate_arguments;
 use sheaf_sql_spark::translate::{SparkCatalog, TranslatedQuery, translate, translate_expression};
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::history::{self, HistorySpec};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::error::SqlError;
+use sheaf_sql_spec::history::{self, HistorySpec};
+use sheaf_sql_syntax::default_dialect::distinct_from_precedence;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 use super::spark_warnings::{LOST_ORDER, SORTED_LIST, VALUE_ORDER};
 use super::{
     JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql,
 };
-use crate::workarounds::distinct_from_precedence;
 
 /// Returns whether the query or one of the views is in Spark's dialect.
 pub(crate) fn is_used(views: &[SqlView], sql: &SqlQuery) -> bool {
@@ -66,7 +66,7 @@ pub fn bind_expression(
 ) -> Result<BoundExpression, JobError> {
     let catalog = JobCatalog { state: session.state(), tables: Vec::new(), sorted_views: Vec::new(), job_params };
     let (translated, named_columns) =
-        translate_expression(sql, &catalog, sheaf_sql_syntax::PREPARED, schema.as_arrow()).map_err(|e| to_job_error(e, path))?;
+        translate_expression(sql, &catalog, sheaf_sql_spec::PREPARED, schema.as_arrow()).map_err(|e| to_job_error(e, path))?;
     let mut statement = parse::parse(&format!("SELECT {translated}"), path)?;
     planning_cost::check_statement(&mut statement, path)?;
     let used_params = params::bind(&mut statement, job_params, /* now_ns */ 0, path)?;
@@ -91,7 +91,7 @@ pub fn quote_metric_terms(sql: &str, path: &str) -> Result<String, JobError> {
     quote_aggregate_arguments(sql).map_err(|e| to_job_error(e, path))
 }
 
-pub(crate) fn to_job_error(error: SparkSqlError, path: &str) -> JobError {
+pub(crate) fn to_job_error(error: SqlError, path: &str) -> JobError {
     JobError { path: path.to_owned(), message: error.message, hint: error.hint, kind: error.kind }
 }
 
@@ -190,7 +190,7 @@ impl JobCatalog<'_> {
     }
 
     fn plan_type(&self, sql: &str, columns: Schema) -> Result<DataType, DataFusionError> {
-        let (schema, mut parsed) = (DFSchema::try_from(columns)?, distinct_from_precedence::parser(sql)?.parse_into_expr()?);
+        let (schema, mut parsed) = (DFSchema::try_from(columns)?, parse::parser(sql)?.parse_into_expr()?);
         distinct_from_precedence::restore(&mut parsed.expr);
         self.state.create_logical_expr_from_sql_expr(parsed, &schema)?.get_type(&schema)
     }

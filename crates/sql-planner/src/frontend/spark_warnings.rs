@@ -7,8 +7,7 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Statement, Subscript, Value,
 };
-
-use crate::parser::walk::visit_expressions;
+use sheaf_sql_syntax::default_dialect::walk::visit_expressions;
 
 const SUFFIX: &str = ", or use the Spark dialect";
 /// The warnings about a query in the Spark dialect.

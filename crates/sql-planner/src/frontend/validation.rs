@@ -11,11 +11,11 @@ use datafusion::sql::sqlparser::ast::{
 };
 use sheaf_errors::JobError;
 use sheaf_sql_functions::default_dialect;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::catalog::ViewRegistry;
 use super::syntax::{generators, grouping};
 use super::{dialect_aliases, unsupported};
-use crate::parser::walk::walk;
 use crate::relations::series;
 use crate::workarounds::ignore_nulls_placement;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
-use sheaf_sql_spark::syntax::is_same_name;
-use sheaf_sql_spark::syntax::outline::QueryOutline;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::walk::walk;
+use sheaf_sql_syntax::spark::is_same_name;
+use sheaf_sql_syntax::spark::outline::QueryOutline;
 
 use super::{SqlView, parse};
-use crate::parser::walk::walk;
 
 /// Returns the views that a successfully planned query depends on, in their original order. A CTE with the name of a
 /// view counts as a use of that view.

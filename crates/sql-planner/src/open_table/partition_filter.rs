@@ -14,7 +14,7 @@ use sheaf_data_formats::lake::write_scope::PartitionFilter;
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ErrorKind, JobError};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::JobParam;
 
 use crate::frontend::partition_predicates::{FILE_INDEX_COLUMN, find_table_mentions};

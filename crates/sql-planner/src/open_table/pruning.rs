@@ -29,8 +29,8 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_sql_core::traversal::TreeTraversal;
 use sheaf_sql_operators::expressions::models::with_model_functions;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_models::SqlModels;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_models::SqlModels;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::{JobParam, TableFormat, TableSpec};
 

@@ -3,8 +3,7 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Query, VisitorMut};
-
-use crate::parser::walk::walk;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 /// Calls `visit` on each column reference. It is not called for the expression that replaces one.
 pub(crate) fn visit_columns(expr: &mut Expr, visit: &mut dyn FnMut(&mut Expr)) {

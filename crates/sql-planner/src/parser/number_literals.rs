@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use arrow::datatypes::DataType;
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::{SqlTokens, TokenKind};
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
 use sheaf_table_spec::SqlDialect;
 
 /// The most digits with which a literal is compared as a decimal. With more, the common type could leave no room for the

@@ -12,12 +12,12 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::{self, Join, JoinConstraint, JoinOperator};
 use sheaf_sql_core::rejection::reject;
+use sheaf_sql_syntax::default_dialect::asof_syntax::collect_terms;
 
 use super::builder::{
     RunningWindow, append, coerced_schema, columns, common_type, filter, number_duplicates, numbered_columns, project,
     sortable_key, window_aggregate, with_numbered_names,
 };
-use crate::workarounds::asof_syntax::collect_terms;
 use crate::workarounds::domain_join::break_ties_by_all_columns;
 
 const HINT: &str = "write ON a.key = b.key AND a.time >= b.time, and apply other conditions in a subquery or in WHERE";

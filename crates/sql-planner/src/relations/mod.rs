@@ -21,8 +21,8 @@ use datafusion::common::Result;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{NullInclusion, TableAlias, TableFactor, TableWithJoins};
+use sheaf_sql_syntax::default_dialect::asof_syntax;
 
-use crate::workarounds::asof_syntax;
 use crate::workarounds::functional_dependencies::remove_false_dependencies;
 
 /// Plans the operators of this module, and leaves all other tables to the next planner.

@@ -5,8 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::frontend::{SqlTable, plan};
-use crate::session::create_session;
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
 use arrow::compute::concat_batches;
 use arrow::util::pretty::pretty_format_batches;
@@ -18,11 +16,13 @@ use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::{ExecutionPlan, collect, collect_partitioned, displayable};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, TimedTable};
-
 use sheaf_sql_operators::rules::substitute_operators;
 use sheaf_sql_operators::window::sort_free::CONSUMER;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, TimedTable};
+
+use crate::frontend::{SqlTable, plan};
+use crate::session::create_session;
 
 /// Generates rows with skewed keys, nulls in every column, duplicate times, NaN and infinities.
 fn random_rows(count: usize) -> RecordBatch {

@@ -9,8 +9,7 @@ use std::ops::ControlFlow;
 
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Function, ObjectNamePart, Statement, Value};
-
-use crate::parser::walk::visit_expressions;
+use sheaf_sql_syntax::default_dialect::walk::visit_expressions;
 
 /// Returns whether the planning error with this message may have been caused by such a collision.
 pub(crate) fn is_name_collision(text: &str) -> bool {

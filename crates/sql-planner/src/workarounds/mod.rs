@@ -4,11 +4,9 @@
 //! docs/internals/upstream-workarounds.md lists the others.
 
 pub(crate) mod aggregate_name_collisions;
-pub(crate) mod asof_syntax;
 pub(crate) mod cast_unwrapping;
 pub(crate) mod correlated_aggregates;
 pub(crate) mod decorrelation;
-pub(crate) mod distinct_from_precedence;
 pub(crate) mod domain_join;
 pub(crate) mod empty_grouping_sets;
 pub(crate) mod functional_dependencies;

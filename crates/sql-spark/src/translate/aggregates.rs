@@ -1,10 +1,12 @@
 //! Translates aggregate calls. The common ones map to Sheaf's exact aggregates, with casts that give Spark's types.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
 use sheaf_sql_functions::operators::arithmetic::Operation;
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::types::{is_instant, type_name};
+use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::{Call, ExprKind, Literal, Select};
+use sheaf_sql_syntax::spark::is_listed;
 
 use super::Translator;
 use super::arguments::{check_plain, to_plain_literal, wrong_argument_count};
@@ -14,8 +16,6 @@ use super::row_identity::FIRST_AND_LAST;
 use super::scope::{Scope, print_order};
 use super::session_calls::cast_arguments;
 use super::value::{Form, Value, check_comparable, join_sql};
-use crate::syntax::ast::{Call, ExprKind, Literal, Select};
-use crate::syntax::is_listed;
 
 const COLLECTING: &str = "array_agg collect_list listagg string_agg";
 const UNIVARIATE: &str = "std stddev stddev_pop stddev_samp var_pop var_samp variance";

@@ -1,10 +1,10 @@
 //! Argument checks and conversions that scalar, aggregate, window and table functions share.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
+use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Literal};
 
 use super::value::{Form, Value};
-use crate::syntax::ast::{Call, Expr, ExprKind, Literal};
 
 /// Rejects the clauses that only aggregate and window functions take.
 pub(super) fn check_plain(call: &Call) -> SqlResult<()> {
@@ -49,8 +49,8 @@ pub(super) fn constant_integer(expr: &Expr, place: &str) -> SqlResult<i64> {
     number.map_or_else(|| reject(format!("{place} must be a constant integer"), "write a number"), Ok)
 }
 
-pub(super) fn misplaced_row_function(name: &str) -> SparkSqlError {
-    SparkSqlError::unsupported(
+pub(super) fn misplaced_row_function(name: &str) -> SqlError {
+    SqlError::unsupported(
         &format!("{name}() in this place"),
         "compute it in a SELECT of its own in WITH or a view, without aggregates, generators, lambdas or recursion; or use \
          hash_random(seed, key, …)",

@@ -1,14 +1,14 @@
 //! Translates arithmetic and bitwise operators, with Spark's implicit casts of their operands.
 
 use arrow::datatypes::{DataType, TimeUnit};
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
 use sheaf_sql_functions::operators::arithmetic::Operation;
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::intervals::{DAYS, DURATION, MONTHS, is_interval};
 use sheaf_sql_functions::values::types::{common_type_in_mode, is_instant, timestamp_type, type_name};
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
+use sheaf_sql_syntax::spark::ast::Literal;
 
 use super::value::{Form, Value};
-use crate::syntax::ast::Literal;
 
 /// The depth from which wrapping arithmetic gets further arguments, to stay within the planner's limit on nesting.
 const MAX_NESTED_CALLS: usize = 8;
@@ -48,7 +48,7 @@ pub(super) fn binary(
         on_numbers(operator, left, right, is_try, settings)
     };
     result.ok_or_else(|| {
-        SparkSqlError::new(
+        SqlError::new(
             format!("`{operator}` is not defined for {} and {}", type_name(&types[0]), type_name(&types[1])),
             "cast the operands",
         )

@@ -5,12 +5,15 @@
 
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use sheaf_errors::suggest::closest_name;
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::intervals::{DAYS, is_interval};
 use sheaf_sql_functions::values::types::{
     VARIANT, canonical_type, common_type, list_of, map_types, struct_of, timestamp_type, type_name,
 };
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Literal};
+use sheaf_sql_syntax::spark::types::find_simple_type;
+use sheaf_sql_syntax::spark::{ROW_FUNCTIONS, is_listed};
 use sheaf_table_spec::quote_identifier;
 
 use super::arguments::{check_plain, misplaced_row_function, to_plain_literal, wrong_argument_count};
@@ -21,9 +24,6 @@ use super::session_calls::{adapt_call, widen_legacy_arguments};
 use super::value::{Form, Value, reject_variant, unify};
 use super::variants::VARIANT_FUNCTIONS;
 use super::{Translator, aggregates, arithmetic, generators, windows};
-use crate::syntax::ast::{Call, Expr, ExprKind, Literal};
-use crate::syntax::types::find_simple_type;
-use crate::syntax::{ROW_FUNCTIONS, is_listed};
 
 /// The functions that [`expand`] handles.
 const EXPANDED: &str = "coalesce curdate current_date current_timestamp equal_null if ifnull isnotnull isnull localtimestamp mod \
@@ -231,12 +231,12 @@ impl Translator<'_> {
         Ok(Value::call(function, &args, data_type))
     }
 
-    fn unknown_function(&self, name: &str) -> SparkSqlError {
+    fn unknown_function(&self, name: &str) -> SqlError {
         if is_listed(ROW_FUNCTIONS, name) {
             return misplaced_row_function(name);
         }
         if is_listed(NONDETERMINISTIC, name) {
-            return SparkSqlError::new(
+            return SqlError::new(
                 format!("{name}() is nondeterministic"),
                 "use hash_random(seed, key, …), which depends only on its arguments, or row_number() to number rows",
             );
@@ -259,7 +259,7 @@ impl Translator<'_> {
             || "see docs/guides/spark-sql.md for the supported functions".to_owned(),
             |closest| format!("did you mean `{closest}`?"),
         );
-        SparkSqlError::unsupported(&format!("the function `{name}`"), &hint)
+        SqlError::unsupported(&format!("the function `{name}`"), &hint)
     }
 }
 

@@ -2,11 +2,11 @@
 
 use arrow::datatypes::DataType;
 use sheaf_sql_functions::values::types::type_name;
+use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Literal, Window};
+use sheaf_sql_syntax::spark::types::find_simple_type;
+use sheaf_sql_syntax::spark::{is_listed, is_same_name, with_stack};
 
 use super::scope::Column;
-use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Window};
-use crate::syntax::types::find_simple_type;
-use crate::syntax::{is_listed, is_same_name, with_stack};
 
 /// Functions whose name is printed in upper case.
 const UPPER_CASE: &str = "acos acosh asin asinh atan atan2 atanh cbrt ceil cos cosh cot csc degrees dense_rank e exp expm1 floor hypot \

@@ -1,7 +1,7 @@
 //! Conditional expressions over translated values: IS NULL, CASE and COALESCE.
 
-use sheaf_sql_functions::error::SqlResult;
 use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_spec::error::SqlResult;
 
 use super::value::{Value, unify};
 

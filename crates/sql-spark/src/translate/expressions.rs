@@ -1,30 +1,20 @@
 //! Translates expressions: the dispatch over all kinds, and CASE, casts, subscripts and structs.
 
 use arrow::datatypes::{DataType, IntervalUnit};
-use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
 use sheaf_sql_functions::values::cast::{can_cast, is_legacy_cast};
 use sheaf_sql_functions::values::intervals::{DAYS, is_interval};
 use sheaf_sql_functions::values::types::{VARIANT, contains_type, type_name};
-use sheaf_sql_syntax::spark_settings::SparkSettings;
+use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
+use sheaf_sql_spec::spark_settings::SparkSettings;
+use sheaf_sql_syntax::spark::ast::{Expr, ExprKind, Literal};
+use sheaf_sql_syntax::spark::is_listed;
 
 use super::conditionals::{case, test_null};
-use sheaf_sql_syntax::spark_settings::SparkSettings;
-
 use super::predicates::{compare, negate};
-use sheaf_sql_syntax::spark_settings::SparkSettings;
-
 use super::row_identity::find_row_function;
-use sheaf_sql_syntax::spark_settings::SparkSettings;
-
 use super::scope::{Scope, Usage, access_field, unknown_column};
-use sheaf_sql_syntax::spark_settings::SparkSettings;
-
 use super::value::{Form, Value, check_width, reject_variant};
-use sheaf_sql_syntax::spark_settings::SparkSettings;
-
 use super::{Translator, arithmetic, calls};
-use crate::syntax::ast::{Expr, ExprKind, Literal};
-use crate::syntax::is_listed;
 
 impl Translator<'_> {
     pub(super) fn expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<Value> {

@@ -2,9 +2,13 @@
 
 use arrow::datatypes::DataType;
 use sheaf_errors::ErrorCode;
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::types::canonical_type;
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::{
+    Expr, ExprKind, FromClause, FromStep, Join, JoinCondition, Literal, Table, TableAlias, TableSource,
+};
+use sheaf_sql_syntax::spark::{is_same_name, with_stack};
 use sheaf_table_spec::quote_identifier;
 use sheaf_table_spec::wildcard_table::{TABLE_SUFFIX, find_prefix};
 
@@ -15,8 +19,6 @@ use super::predicates::{compare, connect};
 use super::queries::{OutputColumn, Rows, project_ordered};
 use super::scope::{Column, OrderKey, Scope, require_column, suggest};
 use super::value::{Form, Value, check_width, join_sql, unify_rows};
-use crate::syntax::ast::{Expr, ExprKind, FromClause, FromStep, Join, JoinCondition, Literal, Table, TableAlias, TableSource};
-use crate::syntax::{is_same_name, with_stack};
 
 /// The maximum number of columns of a FROM clause or a select list, as in the default dialect.
 pub(super) const MAX_COLUMNS: usize = 20_000;
@@ -217,7 +219,7 @@ impl Translator<'_> {
             ),
             _ => {
                 let names: Vec<&str> = tables.iter().map(|(table, _)| table.as_str()).collect();
-                let error = SparkSqlError::new(format!("table `{name}` not found"), suggest(name, &names, "tables"));
+                let error = SqlError::new(format!("table `{name}` not found"), suggest(name, &names, "tables"));
                 Err(error.with_code(ErrorCode::UnknownTable))
             }
         }

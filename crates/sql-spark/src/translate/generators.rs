@@ -1,10 +1,13 @@
 //! Translates generators, such as `explode`, and time windows to lateral joins with `unnest`.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::datum::MICROS_PER_DAY;
 use sheaf_sql_functions::values::types::{list_of, struct_of, timestamp_type, type_name};
+use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Literal, Select};
+use sheaf_sql_syntax::spark::is_listed;
+use sheaf_sql_syntax::spark::literals::parse_interval;
 use sheaf_table_spec::quote_identifier;
 
 use super::Translator;
@@ -12,9 +15,6 @@ use super::arguments::{check_plain, constant_integer, wrong_argument_count};
 use super::from::Relation;
 use super::scope::{Column, OrderKey, Scope, to_columns};
 use super::value::{Value, unify_rows};
-use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select};
-use crate::syntax::is_listed;
-use crate::syntax::literals::parse_interval;
 
 /// The functions that produce several rows or columns.
 pub(super) const GENERATORS: &str = "explode explode_outer inline inline_outer json_tuple posexplode posexplode_outer stack";

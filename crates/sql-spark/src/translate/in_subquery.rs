@@ -5,13 +5,13 @@
 //! alias and rewrites it to NOT IN. It can also apply that rewrite through casts, structs and comparisons, but not
 //! through `c IS FALSE` or `CASE WHEN c`.
 
-use sheaf_sql_functions::error::{SqlResult, reject};
+use sheaf_sql_spec::error::{SqlResult, reject};
+use sheaf_sql_syntax::spark::ast::{Expr, ExprKind, Literal};
+use sheaf_sql_syntax::spark::types::find_simple_type;
+use sheaf_sql_syntax::spark::{is_listed, with_stack};
 
 use super::Translator;
 use super::scope::{Scope, find_column};
-use crate::syntax::ast::{Expr, ExprKind, Literal};
-use crate::syntax::types::find_simple_type;
-use crate::syntax::{is_listed, with_stack};
 
 /// The metadata key that marks the columns of a view that hold the result of an IN subquery.
 pub(super) const IN_SUBQUERY_KEY: &str = "sheaf.spark.in_subquery";

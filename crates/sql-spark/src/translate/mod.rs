@@ -33,14 +33,14 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::execution::SessionState;
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
 use sheaf_sql_functions::settings::SessionSettings;
-use sheaf_sql_syntax::spark_settings::SparkSettings;
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
+use sheaf_sql_spec::spark_settings::SparkSettings;
+use sheaf_sql_syntax::spark::ast::ExprKind;
+use sheaf_sql_syntax::spark::{self, MAX_SQL_BYTES};
 use sheaf_table_spec::quote_identifier;
 use twox_hash::XxHash64;
 
-use crate::syntax::ast::ExprKind;
-use crate::syntax::{self, MAX_SQL_BYTES};
 use queries::{OutputColumn, Rows};
 use scope::{Column, Scope, Usage};
 
@@ -81,8 +81,8 @@ pub struct TranslatedQuery {
 }
 
 /// Translates one Spark query, which is given without the dialect marker. `is_result` is false for a view.
-pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SparkSqlError> {
-    let (query, _) = syntax::parse(sql)?;
+pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SqlError> {
+    let (query, _) = spark::parse(sql)?;
     let mut translator = Translator { text_hash: XxHash64::oneshot(0, sql.as_bytes()), ..Translator::new(catalog, is_result) };
     for (name, _) in catalog.tables() {
         translator.cte_names.add(name);
@@ -107,9 +107,9 @@ pub fn translate_expression(
     catalog: &dyn SparkCatalog,
     table: &str,
     schema: &Schema,
-) -> Result<(String, Vec<String>), SparkSqlError> {
+) -> Result<(String, Vec<String>), SqlError> {
     const HINT: &str = "this expression sees one row at a time; compute the value in `prepare` or in a view";
-    let expr = syntax::parse_expression(sql)?;
+    let expr = spark::parse_expression(sql)?;
     if expr
         .descendants()
         .iter()
@@ -136,8 +136,8 @@ pub fn translate_expression(
 }
 
 /// Returns the name that Spark gives to the column of an expression whose names have no qualifiers.
-pub fn name_expression(sql: &str) -> Result<String, SparkSqlError> {
-    Ok(column_names::output_name(&[], &syntax::parse_expression(sql)?))
+pub fn name_expression(sql: &str) -> Result<String, SqlError> {
+    Ok(column_names::output_name(&[], &spark::parse_expression(sql)?))
 }
 
 struct Translator<'a> {
@@ -202,7 +202,7 @@ impl<'a> Translator<'a> {
         let is_unchanged = stated.is_legacy == self.settings.is_legacy && stated.time_zone == self.settings.zone.name;
         let settings = if is_unchanged { Arc::clone(&self.settings) } else { Arc::new(SessionSettings::resolve(stated)?) };
         let enclosing = std::mem::replace(&mut self.settings, settings);
-        let result = syntax::with_stack(|| step(self));
+        let result = spark::with_stack(|| step(self));
         self.settings = enclosing;
         result
     }

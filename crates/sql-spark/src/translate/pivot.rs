@@ -1,7 +1,8 @@
 //! Translates PIVOT to filtered aggregates, and UNPIVOT to a lateral join, with Spark's column names and nulls.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
+use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::{Expr, ExprKind, Literal, Pivot, SelectItem, Unpivot};
 
 use super::Translator;
 use super::column_names::{describe, output_name};
@@ -12,7 +13,6 @@ use super::predicates::{compare, connect};
 use super::queries::project;
 use super::scope::{Column, Scope, Usage, to_columns, unknown_column};
 use super::value::{Value, check_width, join_sql};
-use crate::syntax::ast::{Expr, ExprKind, Literal, Pivot, SelectItem, Unpivot};
 
 /// Returns the columns that the clause does not read.
 fn unused_columns(relation: &Relation, usage: &Usage) -> Vec<Column> {

@@ -1,14 +1,14 @@
 //! Translates comparisons, AND, OR, IN and LIKE.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::SqlResult;
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::types::{list_of, struct_of};
+use sheaf_sql_spec::error::SqlResult;
+use sheaf_sql_syntax::spark::ast::{Expr, ExprKind, Like, Query};
 
 use super::Translator;
 use super::scope::{Scope, Usage};
 use super::value::{Form, Value, check_width, join_sql, unify, widen};
-use crate::syntax::ast::{Expr, ExprKind, Like, Query};
 
 /// Returns the type with its struct fields named by position, because comparisons ignore their names.
 fn without_field_names(data_type: &DataType) -> DataType {

@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 
 use arrow::datatypes::{DataType, Field};
-use sheaf_sql_functions::error::{SqlResult, reject};
+use sheaf_sql_spec::error::{SqlResult, reject};
+use sheaf_sql_syntax::spark::ast::{Query, QueryBody, SortKey, TableAlias};
 use sheaf_table_spec::quote_identifier;
 
 use super::arguments::misplaced_row_function;
@@ -11,7 +12,6 @@ use super::in_subquery::IN_SUBQUERY_KEY;
 use super::scope::{Column, OrderKey, Scope, Usage};
 use super::value::{Form, check_comparable, check_width, has_floats, widen};
 use super::{Translator, UniqueNames};
-use crate::syntax::ast::{Query, QueryBody, SortKey, TableAlias};
 
 /// A translated query.
 #[derive(Clone)]

@@ -4,9 +4,11 @@
 //! TABLESAMPLE. Where Spark uses the order of arrival, rows are ordered by their values.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SqlResult, reject};
 use sheaf_sql_functions::values::intervals::is_interval;
 use sheaf_sql_functions::values::types::contains_type;
+use sheaf_sql_spec::error::{SqlResult, reject};
+use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Literal, QueryBody, Select, SortKey, TableSource};
+use sheaf_sql_syntax::spark::{ROW_FUNCTIONS, is_listed, is_same_name};
 use sheaf_table_spec::UUID_SEED;
 
 use super::Translator;
@@ -15,8 +17,6 @@ use super::from::Relation;
 use super::generators::GENERATORS;
 use super::scope::{Column, OrderKey, Scope, print_order};
 use super::value::{Value, join_sql};
-use crate::syntax::ast::{Call, Expr, ExprKind, Literal, QueryBody, Select, SortKey, TableSource};
-use crate::syntax::{ROW_FUNCTIONS, is_listed, is_same_name};
 
 pub(super) const FIRST_AND_LAST: &str = "first first_value last last_value";
 const ROW_ID: &str = "monotonically_increasing_id";

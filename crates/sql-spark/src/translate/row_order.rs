@@ -8,9 +8,10 @@
 //! The result has the query's columns and then the remaining keys, each labeled as a [`FrameColumn`].
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::SqlResult;
 use sheaf_sql_functions::settings::SessionSettings;
-use sheaf_sql_syntax::frame_column::FrameColumn;
+use sheaf_sql_spec::error::SqlResult;
+use sheaf_sql_spec::frame_column::FrameColumn;
+use sheaf_sql_syntax::spark::ast::{ExprKind, Literal, QueryBody, Select};
 
 use super::Translator;
 use super::from::Relation;
@@ -18,7 +19,6 @@ use super::queries::{Rows, project, project_ordered};
 use super::scope::{Column, OrderKey, Scope, print_order};
 use super::value::{Value, check_width, widen};
 use super::windows::find_definition;
-use crate::syntax::ast::{ExprKind, Literal, QueryBody, Select};
 
 impl Translator<'_> {
     /// Returns the result of FOR FRAME.

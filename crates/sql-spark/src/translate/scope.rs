@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use arrow::datatypes::{DataType, Field, Fields};
 use sheaf_errors::ErrorKind;
 use sheaf_errors::suggest::closest_name;
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
 use sheaf_sql_functions::values::types::{list_of, map_types, type_name};
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
+use sheaf_sql_syntax::spark::ast::{ExprKind, Literal, Select};
+use sheaf_sql_syntax::spark::is_same_name;
 use sheaf_table_spec::wildcard_table::TABLE_SUFFIX;
 
 use super::Translator;
 use super::value::{Form, Value, reject_variant};
-use crate::syntax::ast::{ExprKind, Literal, Select};
-use crate::syntax::is_same_name;
 
 /// A name that an expression can use.
 #[derive(Clone)]
@@ -178,12 +178,12 @@ pub(super) fn require_column(columns: &[Column], parts: &[String]) -> SqlResult<
     find_column(columns, parts)?.ok_or_else(|| unknown_column(columns, parts))
 }
 
-pub(super) fn unknown_column(columns: &[Column], parts: &[String]) -> SparkSqlError {
+pub(super) fn unknown_column(columns: &[Column], parts: &[String]) -> SqlError {
     let is_qualified = parts.len() > 1 && columns.iter().any(|column| column.has_qualifier(&parts[..1]));
     let name = &parts[usize::from(is_qualified)];
     let names: Vec<&str> = columns.iter().filter(|column| !column.is_hidden).map(|column| column.name.as_str()).collect();
-    let error = SparkSqlError::new(format!("column `{}` not found", parts.join(".")), suggest(name, &names, "columns"));
-    SparkSqlError { kind: ErrorKind::UnknownColumn(name.clone()), ..error }
+    let error = SqlError::new(format!("column `{}` not found", parts.join(".")), suggest(name, &names, "columns"));
+    SqlError { kind: ErrorKind::UnknownColumn(name.clone()), ..error }
 }
 
 /// Returns the hint for an unknown name.
@@ -238,7 +238,7 @@ fn remove_columns(mut columns: Vec<Column>, except: &[Vec<String>]) -> SqlResult
         }
         let fields = remove_columns(to_columns(columns[index].value.fields()), &[path[length..].to_vec()])?;
         columns[index].value = Value::named_struct(fields.into_iter().map(|field| (field.name, field.value)).collect());
-        if columns[index].value.sql.len() > crate::syntax::MAX_SQL_BYTES {
+        if columns[index].value.sql.len() > sheaf_sql_syntax::spark::MAX_SQL_BYTES {
             return reject("`* EXCEPT` removes too many fields of one struct", "list the remaining fields in struct(…)");
         }
     }

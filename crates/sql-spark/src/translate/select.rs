@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject, unsupported};
 use sheaf_sql_functions::values::intervals::{DAYS, DURATION, is_interval};
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
+use sheaf_sql_syntax::spark::is_same_name;
 use sheaf_table_spec::quote_identifier;
 
 use super::Translator;
@@ -15,8 +17,6 @@ use super::predicates::connect;
 use super::queries::{Rows, project, project_ordered};
 use super::scope::{Column, OrderKey, Scope, Usage, find_column};
 use super::value::{Form, Value, has_floats, reject_variant};
-use crate::syntax::ast::{Call, Expr, ExprKind, Literal, Select, SelectItem, SortKey};
-use crate::syntax::is_same_name;
 
 /// The keys of ORDER BY: the position of each in the select list, and its direction.
 type Ordering = Vec<(usize, String)>;
@@ -45,9 +45,7 @@ fn check_qualify_names(condition: &Expr, scope: Scope<'_>) -> SqlResult<()> {
             let namesakes: Vec<&Column> = scope.columns.iter().filter(|column| is_same_name(&column.name, &parts[0])).collect();
             if !namesakes.is_empty() && namesakes.iter().all(|column| column.value.sql != scope.aliases[index].value.sql) {
                 let message = format!("`{}` in QUALIFY is both a column and an alias", parts[0]);
-                return Err(
-                    SparkSqlError::new(message, "rename the alias, or qualify the column with its table").at(expr.span.start)
-                );
+                return Err(SqlError::new(message, "rename the alias, or qualify the column with its table").at(expr.span.start));
             }
         }
     }
@@ -245,7 +243,7 @@ impl Translator<'_> {
         let ExprKind::Literal(Literal::Number(digits, DataType::Int32)) = &key.kind else { return self.expr(key, scope) };
         let Some(item) = digits.parse::<usize>().ok().and_then(|position| scope.aliases.get(position.checked_sub(1)?)) else {
             let hint = format!("positions are from 1 to {}", scope.aliases.len());
-            return Err(SparkSqlError::new(format!("the select list has no position {digits}"), hint).at(key.span.start));
+            return Err(SqlError::new(format!("the select list has no position {digits}"), hint).at(key.span.start));
         };
         self.charge(item.value.sql.len())?;
         Ok(item.value.clone())

@@ -5,17 +5,17 @@
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::ScalarValue;
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, unsupported};
 use sheaf_sql_functions::registry::find_argument_types;
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::datum::MICROS_PER_DAY;
 use sheaf_sql_functions::values::intervals::{DAYS, MONTHS};
 use sheaf_sql_functions::values::types::{contains_type, is_instant, list_of, timestamp_type};
+use sheaf_sql_spec::error::{SqlError, SqlResult, unsupported};
+use sheaf_sql_syntax::spark::ast::Literal;
+use sheaf_sql_syntax::spark::is_listed;
 
 use super::arithmetic::promote_string;
 use super::value::{Form, Value, unify};
-use crate::syntax::ast::Literal;
-use crate::syntax::is_listed;
 
 /// The functions whose kernels read the mode.
 const READ_MODE: &str = "abs bround ceil ceiling conv elt floor make_date make_interval make_timestamp make_timestamp_ltz \
@@ -62,8 +62,7 @@ pub(super) fn cast_arguments(name: &str, args: Vec<Value>, settings: &SessionSet
     let to_constant = |arg: &Value| arg.as_string().map(ScalarValue::from).or(arg.as_integer().map(ScalarValue::from));
     let literals: Vec<Option<ScalarValue>> = args.iter().map(to_constant).collect();
     let constants: Vec<Option<&ScalarValue>> = literals.iter().map(Option::as_ref).collect();
-    let targets =
-        find_argument_types(name, &types, &constants).map_err(|e| SparkSqlError::without_hint(e.message().into_owned()))?;
+    let targets = find_argument_types(name, &types, &constants).map_err(|e| SqlError::without_hint(e.message().into_owned()))?;
 
     let cast = |(arg, target): (Value, DataType)| {
         // The type of a result may depend on an integer literal.

@@ -3,8 +3,9 @@
 //! One subquery marks the first and the last row of each session, and a second one copies the marks to the rows between.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
 use sheaf_sql_functions::values::types::timestamp_type;
+use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Select};
 
 use super::Translator;
 use super::arguments::wrong_argument_count;
@@ -12,7 +13,6 @@ use super::from::Relation;
 use super::generators::{constant_duration, window_bound_type};
 use super::scope::{Column, Scope};
 use super::value::{Value, join_sql};
-use crate::syntax::ast::{Call, Expr, ExprKind, Select};
 
 /// The name of the function and of its column.
 const NAME: &str = "session_window";

@@ -1,15 +1,14 @@
 //! Translated expressions, and Spark's implicit casts between their types.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::intervals::{DAYS, DURATION, MONTHS, is_interval};
 use sheaf_sql_functions::values::types::{
     VARIANT, common_type, common_type_in_mode, contains_type, is_instant, list_of, struct_of, type_name,
 };
-
-use crate::syntax::ast::Literal;
-use crate::syntax::types::type_ddl;
+use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::Literal;
+use sheaf_sql_syntax::spark::types::type_ddl;
 
 /// An expression in the default dialect. Its SQL can be used as an operand without further parentheses.
 #[derive(Clone)]

@@ -1,15 +1,15 @@
 //! Translates the functions of the type VARIANT. Only the translator knows this type; the translation holds JSON text.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SqlResult, reject};
 use sheaf_sql_functions::values::types::{VARIANT, contains_type, is_instant, parse_type, type_name};
+use sheaf_sql_spec::error::{SqlResult, reject};
+use sheaf_sql_syntax::spark::ast::{Call, Expr, Literal};
+use sheaf_sql_syntax::spark::types::type_ddl;
 
 use super::Translator;
 use super::arguments::wrong_argument_count;
 use super::scope::Scope;
 use super::value::Value;
-use crate::syntax::ast::{Call, Expr, Literal};
-use crate::syntax::types::type_ddl;
 
 /// The parser turns the operator `:` into a call.
 pub(super) const VARIANT_FUNCTIONS: &str = ": parse_json try_parse_json try_variant_get variant_get";

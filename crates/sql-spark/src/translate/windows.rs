@@ -1,9 +1,11 @@
 //! Translates OVER clauses, and the ranking, offset and value functions.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
 use sheaf_sql_functions::values::datum::MICROS_PER_DAY;
 use sheaf_sql_functions::values::types::is_instant;
+use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
+use sheaf_sql_syntax::spark::ast::{Call, ExprKind, FrameBound, Literal, SortKey, Window, WindowSpec};
+use sheaf_sql_syntax::spark::is_listed;
 
 use super::Translator;
 use super::arguments::{constant_integer, wrong_argument_count};
@@ -11,8 +13,6 @@ use super::conditionals::{case, test_null};
 use super::row_identity::FIRST_AND_LAST;
 use super::scope::{Scope, print_order};
 use super::value::{Form, Value, join_sql};
-use crate::syntax::ast::{Call, ExprKind, FrameBound, Literal, SortKey, Window, WindowSpec};
-use crate::syntax::is_listed;
 
 /// The functions that need a window.
 pub(super) const WINDOW_FUNCTIONS: &str =

@@ -12,8 +12,8 @@ use delta_kernel::{KernelResult, Snapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::table_change::ChangeOperation;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::table_change::ChangeOperation;
 use sheaf_table_spec::{WriteMode, WriteOptions};
 
 use super::engine::KernelEngine;

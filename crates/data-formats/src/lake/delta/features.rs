@@ -8,7 +8,7 @@ use delta_kernel::Snapshot;
 use delta_kernel::schema::{DataType, StructField};
 use delta_kernel::table_features::TableFeature;
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::table_change::ChangeOperation;
+use sheaf_sql_spec::table_change::ChangeOperation;
 
 /// The newest writer version of the protocol.
 const MAX_WRITER_VERSION: i32 = 7;

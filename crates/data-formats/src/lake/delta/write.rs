@@ -13,7 +13,7 @@ use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, JobError};
-use sheaf_sql_syntax::table_change::ChangeOperation;
+use sheaf_sql_spec::table_change::ChangeOperation;
 use sheaf_table_spec::WriteMode;
 
 use super::commit::{PendingCommit, transaction_id};

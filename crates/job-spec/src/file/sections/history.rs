@@ -1,10 +1,10 @@
 //! Parser for the `point_in_time` section: point-in-time features computed from event tables.
 //!
 //! The section becomes a view named `history` that follows all tables, so planning, training and scoring treat it like
-//! any other view. `history` is also the deprecated name of the section. See [`sheaf_sql_syntax::history`].
+//! any other view. `history` is also the deprecated name of the section. See [`sheaf_sql_spec::history`].
 
 use serde_json::{Value, json};
-use sheaf_sql_syntax::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, TimedTable};
+use sheaf_sql_spec::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, TimedTable};
 use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::time_zone::TimeZoneSpec;
 

@@ -18,12 +18,12 @@ use datafusion::catalog::TableProvider;
 use datafusion::sql::sqlparser::ast::{Expr, Ident, Select, SelectItem, Statement, VisitorMut};
 use sheaf_data_formats::types::WIDE_COLUMNS;
 use sheaf_sql_core::bundle_schema::BUNDLE_PREFIX;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::UNUSED;
 use super::table::BundledTable;
 use super::usage::{NameUsage, bare_column, have_same_qualifier};
 use crate::frontend::{SqlTable, SqlView};
-use crate::parser::walk::walk;
 
 /// The minimum number of columns in a bundle. Shorter runs are not worth bundling.
 const MIN_COLUMNS: usize = 4;

@@ -15,9 +15,9 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use sheaf_sql_core::bundle_schema::BUNDLE_PREFIX;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use crate::frontend::{SqlView, parse};
-use crate::parser::walk::walk;
 
 /// The use of names in a query and its views.
 #[derive(Debug, Default)]

@@ -8,11 +8,11 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{JoinConstraint, JoinOperator, Select, TableFactor, TableWithJoins, VisitorMut};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::asof_syntax::is_asof;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::printing::rewrite_text;
-use crate::parser::walk::walk;
-use crate::workarounds::asof_syntax::is_asof;
 
 /// An input of a join.
 #[derive(Clone, Copy, PartialEq, Eq)]

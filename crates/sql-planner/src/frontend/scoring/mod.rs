@@ -25,7 +25,7 @@ use futures::future::BoxFuture;
 use sheaf_data_formats::source::StoredView;
 use sheaf_errors::JobError;
 use sheaf_sql_core::deadline;
-use sheaf_sql_syntax::{JobSql, SqlQuery};
+use sheaf_sql_spec::{JobSql, SqlQuery};
 use sheaf_table_spec::table_version::split_flag_name;
 use sheaf_table_spec::{LabelUse, ScoringInput, TableFormat, TableSpec, quote_identifier};
 

@@ -10,10 +10,10 @@ use std::ops::ControlFlow;
 
 use datafusion::logical_expr::{BinaryExpr, Expr as PlanExpr, Operator};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Select, TableFactor, TableSampleKind, Value, VisitorMut};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::printing::rewrite_text;
-use crate::parser::walk::walk;
 use crate::relations::sample::PREDICATE_MARKER as MARKER;
 
 /// Numbers the predicates of the statements that it is given, in order.

@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{Expr, Statement, Value, ValueWithSpan, VisitorMut};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use crate::frontend::parse;
-use crate::parser::walk::walk;
 
 /// Applies `change`, which returns whether it changed anything. Unchanged text is returned as it is, so that errors keep
 /// their line and column.

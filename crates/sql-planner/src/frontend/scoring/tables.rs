@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use sheaf_data_formats::convert::is_omitted_field;
 use sheaf_data_formats::types;
 use sheaf_sql_functions::default_dialect::as_trained;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::column_names::is_same_ignoring_case;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{TableFormat, TrainingTable, quote_identifier};

@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{Expr, Query, TableFactor, Value, VisitorMut};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::SyntaxRejection;
-use crate::parser::walk::walk;
 
 /// The maximum total length of the copies in one statement.
 const MAX_COPIED_BYTES: usize = 500_000;

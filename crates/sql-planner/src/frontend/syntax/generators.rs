@@ -4,9 +4,9 @@ use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, LateralView, Select, TableAlias, TableAliasColumnDef,
     TableFactor, TableWithJoins, Value,
 };
+use sheaf_sql_syntax::default_dialect::syntax_nodes::function_call;
 
 use crate::parser::column_references::reads_columns;
-use crate::parser::syntax_nodes::function_call;
 use crate::relations::join_groups::{cross_join, parenthesize};
 use crate::relations::series::{function_name, positional_arguments};
 

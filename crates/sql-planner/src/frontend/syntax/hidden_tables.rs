@@ -12,10 +12,10 @@ use datafusion::sql::sqlparser::ast::{
     AccessExpr, Expr, Ident, ObjectNamePart, OrderBy, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, TableAlias,
     TableFactor, TableWithJoins, VisitorMut,
 };
+use sheaf_sql_syntax::default_dialect::walk::{visit_expressions, walk};
 
 use super::columns::ColumnResolver;
 use super::joins::list_tables;
-use crate::parser::walk::{visit_expressions, walk};
 
 /// Renames each table of a SELECT that a column hides from one of its subqueries.
 pub(super) fn rename(select: &mut Select, mut order_by: Option<&mut OrderBy>, resolver: &mut ColumnResolver<'_>) {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{Expr, Query, SelectItem, VisitMut, VisitorMut};
+use sheaf_sql_syntax::default_dialect::walk::{visit_expressions, walk};
 use sheaf_table_spec::column_names::is_same_ignoring_case;
 
 use super::columns::ColumnResolver;
 use crate::frontend::syntax::from_columns::FromClauseColumns;
-use crate::parser::walk::{visit_expressions, walk};
 
 /// The expression of each merged column, by name.
 pub(super) type MergedColumns = BTreeMap<String, Expr>;

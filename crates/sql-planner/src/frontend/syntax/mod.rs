@@ -50,11 +50,11 @@ use datafusion::sql::sqlparser::ast::{
 };
 use sheaf_errors::JobError;
 use sheaf_sql_core::traversal::PlanTraversal;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use self::from_columns::{FromClauseColumns, is_wildcard_table};
 use super::catalog::QueryScope;
 use super::message;
-use crate::parser::walk::walk;
 use crate::relations::{join_groups, multiset};
 use columns::ColumnResolver;
 use copies::{CopyBudget, to_control_flow};

@@ -13,8 +13,9 @@ use datafusion::sql::sqlparser::ast::{
     SelectItem, SetExpr, SetQuantifier, Statement, TableFactor, TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::sql_tokens::SqlTokens;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_tokens::SqlTokens;
+use sheaf_sql_syntax::default_dialect::walk::walk;
 use sheaf_table_spec::column_names::{is_same_ignoring_case, match_column, respell};
 
 use super::super::catalog::QueryScope;
@@ -22,7 +23,6 @@ use super::columns::{ColumnResolver, build_select};
 use super::joins::normalize_join_types;
 use super::using::join_parts;
 use super::wildcard::to_select_item;
-use crate::parser::walk::walk;
 
 /// Returns whether a word of `sql` differs only in case from a column, or from another word.
 pub(in crate::frontend) fn may_apply(sql: &str, scope: &QueryScope) -> bool {

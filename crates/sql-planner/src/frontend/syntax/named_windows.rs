@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, NamedWindowDefinition, NamedWindowExpr, Query, Select, VisitorMut, WindowSpec, WindowType,
 };
+use sheaf_sql_syntax::default_dialect::walk::walk;
 
 use super::SyntaxRejection;
-use crate::parser::walk::walk;
 
 /// Replaces every reference to a named window in a SELECT with its complete specification.
 pub(super) fn expand_named_windows(select: &mut Select) -> Result<(), SyntaxRejection> {

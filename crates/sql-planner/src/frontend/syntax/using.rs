@@ -6,13 +6,13 @@
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, TableFactor, TableWithJoins, Value,
 };
+use sheaf_sql_syntax::default_dialect::asof_syntax;
+use sheaf_sql_syntax::default_dialect::syntax_nodes::function_call;
 use sheaf_table_spec::wildcard_table::TABLE_SUFFIX;
 
 use super::columns::{self, ColumnResolver};
 use super::{SyntaxRejection, merged_columns, wildcard};
 use crate::frontend::syntax::from_columns::{FromClauseColumns, VisibleColumn, is_wildcard_table};
-use crate::parser::syntax_nodes::function_call;
-use crate::workarounds::asof_syntax;
 
 /// Returns whether any join in `tables` uses USING or NATURAL.
 pub(super) fn has_using_or_natural(tables: &TableWithJoins) -> bool {

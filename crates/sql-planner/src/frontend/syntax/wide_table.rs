@@ -14,9 +14,9 @@ use datafusion::common::{Result, internal_err};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Query, Select, SelectItem, SetExpr, Statement, TableFactor, Value};
 use sheaf_data_formats::types::WIDE_COLUMNS;
+use sheaf_sql_syntax::default_dialect::walk::visit_expressions;
 
 use crate::frontend::catalog::QueryScope;
-use crate::parser::walk::visit_expressions;
 
 /// Replaces the `*` of a statement of this form by a constant, and returns whether it did. If so, the plan of the statement must
 /// go through [`remove_projection`].

@@ -1,0 +1,64 @@
+//! The error for SQL that is invalid, or that Sheaf cannot give Spark's meaning.
+
+use sheaf_errors::{ErrorCode, ErrorKind};
+
+/// A rejected statement. The user has to change it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct SqlError {
+    /// The problem, in lower case and without a final period.
+    pub message: String,
+    /// The suggested fix.
+    pub hint: Option<String>,
+    /// The byte offset of the problem in the query.
+    pub offset: Option<usize>,
+    /// The category.
+    pub kind: ErrorKind,
+}
+
+/// The result of parsing or translating SQL.
+pub type SqlResult<T> = Result<T, SqlError>;
+
+impl SqlError {
+    /// Returns an error with a hint at the fix.
+    pub fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..Self::without_hint(message.into()) }
+    }
+
+    /// Returns an error whose message needs no hint.
+    pub fn without_hint(message: String) -> Self {
+        Self { message, hint: None, offset: None, kind: ErrorKind::Other }
+    }
+
+    /// Returns the error for valid Spark SQL that has no translation.
+    pub fn unsupported(feature: &str, hint: &str) -> Self {
+        Self::new(format!("{feature} is not supported in the Spark dialect"), hint)
+    }
+
+    /// Returns the error with a stable code.
+    pub fn with_code(self, code: ErrorCode) -> Self {
+        Self { kind: ErrorKind::Coded(code), ..self }
+    }
+
+    /// Sets the offset, unless the error already has a more precise one.
+    pub fn at(mut self, offset: usize) -> Self {
+        self.offset.get_or_insert(offset);
+        self
+    }
+
+    /// Returns the line and column of the problem in the query `sql`. Both start at 1.
+    pub fn position(&self, sql: &str) -> Option<(usize, usize)> {
+        let before = sql.get(..self.offset?)?;
+        Some((before.matches('\n').count() + 1, before.chars().rev().take_while(|c| *c != '\n').count() + 1))
+    }
+}
+
+/// Returns an error with a message and a hint.
+pub fn reject<T>(message: impl Into<String>, hint: impl Into<String>) -> SqlResult<T> {
+    Err(SqlError::new(message, hint))
+}
+
+/// Returns the error for valid Spark SQL that has no translation.
+pub fn unsupported<T>(feature: &str, hint: &str) -> SqlResult<T> {
+    Err(SqlError::unsupported(feature, hint))
+}

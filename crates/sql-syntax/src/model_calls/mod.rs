@@ -1,0 +1,4 @@
+//! Model calls in SQL: `predict()`, and BigQuery ML's `ML.PREDICT`.
+
+pub mod calls;
+pub mod expansion;
