@@ -76,6 +76,45 @@ class Statements(CatalogCase):
         with self.subTest(script):
             self.assertCountEqual(self.sql(script), duckdb.connect().sql(script).fetchall())
 
+    def check_ctes(self, dialect):
+        peer = duckdb.connect()
+        name = f"ctes_{dialect}"
+        create = "CREATE TABLE t (id INT, n INT); CREATE TABLE s (id INT)"
+        self.sql(f"CREATE DATABASE {name}; USE {name}; {create}")
+        peer.execute(create)
+        for statement in [
+            """WITH v (id) AS (VALUES (1), (2), (3), (4)) INSERT INTO t
+               WITH w AS (SELECT id, id * 10 FROM v) SELECT * FROM w""",
+            # A CTE hides the table `s`.
+            """WITH s AS (SELECT id + 2 AS id FROM t), u AS (SELECT id, -id AS n FROM s WHERE id < 6)
+               MERGE INTO t USING u ON t.id = u.id
+               WHEN MATCHED THEN UPDATE SET n = u.n WHEN NOT MATCHED THEN INSERT VALUES (u.id, u.n)""",
+            "WITH s AS (SELECT max(n) AS n FROM t) UPDATE t SET n = n + (SELECT n FROM s) WHERE id < 4",
+            # It does not hide the target.
+            "WITH t AS (SELECT 2 AS id) DELETE FROM t WHERE id IN (SELECT id FROM t)",
+        ]:
+            rows = self.sql(f"USE {name}; {statement}; SELECT * FROM t", f"--dialect={dialect}")
+            peer.execute(statement)
+            self.assertCountEqual(rows, peer.sql("FROM t").fetchall(), statement)
+
+    def test_ctes_before_a_change_leave_the_rows_of_duckdb(self):
+        self.check_ctes("default")
+        self.check_ctes("spark")
+
+    def test_settings_are_read_as_earlier_releases_store_and_send_them(self):
+        # Spark's documentation of ANSI mode has this sum. Tokyo is nine hours ahead of UTC.
+        spark = (
+            "SET dialect = spark; SESSION_HINT_NEEDS_A_NEWER_RELEASE "
+            "/*+ SESSION(ansi = false, time_zone = 'Asia/Tokyo') */ "
+        )
+        query = "SELECT 2147483647 + 1 AS n, hour(timestamp_seconds(0)) AS h"
+        self.assertEqual(self.sql(spark + query), [(-2147483648, 9)])
+        self.sql(f"{spark}CREATE VIEW with_settings AS {query}")
+        self.assertEqual(self.sql("SELECT * FROM with_settings"), [(-2147483648, 9)])
+
+        product = "SELECT CAST(3 AS DECIMAL(5, 2)) * 1.1 AS n\n/* sheaf: exact decimals */"
+        self.assertEqual(self.sql(product), duckdb.sql(product).fetchall())
+
     def test_each_value_takes_the_type_of_its_column(self):
         self.check_script("""CREATE TABLE mixed (x DECIMAL(38, 18), zip VARCHAR, t TIMESTAMP, d DOUBLE, f FLOAT);
             INSERT INTO mixed VALUES
@@ -190,7 +229,7 @@ class Statements(CatalogCase):
             ("INSERT INTO strict VALUES (NULL, 'a')", "NOT NULL"),
             ("INSERT INTO absent VALUES (1)", "not in the catalog"),
             ("CREATE TABLE STRICT AS SELECT 1 AS id", "already exists"),
-            ("CREATE TABLE absent (id INT PRIMARY KEY)", "near `INT PRIMARY"),
+            ("CREATE TABLE absent (id INT PRIMARY KEY)", "near `PRIMARY"),
             ('CREATE TABLE "a/b" (id INT)', "not a valid name"),
             ("CREATE TABLE absent AS SELECT CAST('a' || n AS INT) AS n FROM (VALUES (1), (2)) v(n)", "a1"),
             ("TRUNCATE TABLE strict PARTITION (id = 2.5)", "2.5"),

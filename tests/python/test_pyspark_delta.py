@@ -41,6 +41,22 @@ class Delta(SessionCase):
         self.assert_same_as_twin()
         self.assertEqual(counts.num_deleted_rows, metrics["num_target_rows_deleted"])
 
+    def test_statements_with_ctes_read_temporary_views(self):
+        self.changes.createOrReplaceTempView("changes")
+        target = f"delta.`{self.path}`"
+        self.spark.sql(f"""WITH changes AS (SELECT id, n + 1 AS n FROM changes)
+            MERGE INTO {target} t USING changes s ON t.id = s.id WHEN MATCHED THEN UPDATE SET *""")
+        twin = self.twin.merge(CHANGES, "t.id = s.id", source_alias="s", target_alias="t")
+        twin.when_matched_update({"n": "s.n + 1"}).execute()
+        self.assert_same_as_twin()
+
+        closed = "WITH closed AS (SELECT * FROM changes WHERE n < 0)"
+        self.spark.sql(f"{closed} DELETE FROM {target} WHERE id IN (SELECT id FROM closed)")
+        self.twin.delete("id = 3")
+        self.spark.sql(f"{closed} INSERT INTO {target} SELECT * FROM closed")
+        deltalake.write_deltalake(self.twin, CHANGES.slice(1, 1), mode="append")
+        self.assert_same_as_twin()
+
     def test_merge_by_the_columns_of_frames_with_automatic_schema_evolution(self):
         self.spark.conf.set("spark.databricks.delta.schema.autoMerge.enabled", "true")
         merge = self.table.merge(self.changes.withColumn("m", F.col("n")), self.table.toDF().id == self.changes.id)

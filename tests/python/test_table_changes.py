@@ -338,7 +338,7 @@ class Changes(ChangeCase):
     def test_mistakes_and_unsupported_features_are_named(self):
         write_deltalake(self.folder / "kept", pa.table({"id": [1], "s": [{"a": 1}]}))
         for statement, message in [
-            ("DELETE FROM t WHERE id = 2) OR (true", r"syntax error at `\) OR"),
+            ("DELETE FROM t WHERE id = 2) OR (true", r"near `\) OR"),
             ("UPDATE t SET idd = 1", "no column `idd`"),
             ("UPDATE t SET s = NULL, s.a = 1", "`s.a` is assigned twice"),
             ("UPDATE t SET s = {a: 1, b: 2}", "a field that the table lacks"),
@@ -351,6 +351,10 @@ class Changes(ChangeCase):
             ("OPTIMIZE t WHERE id = 1", "`id` is not a partition column"),
         ]:
             self.assertRegex(self.sql(statement, t="kept", code=2), message)
+        # Delta Lake rejects this with DELTA_NON_DETERMINISTIC_FUNCTION_NOT_SUPPORTED.
+        for dialect in ["default", "spark"]:
+            error = self.sql("DELETE FROM t WHERE `rand`() < 0.1", f"--dialect={dialect}", t="kept", code=2)
+            self.assertIn("is nondeterministic", error)
         self.assertEqual(DeltaTable(self.folder / "kept").version(), 0)
         for feature, setting in [
             ("appendOnly", "delta.appendOnly"),

@@ -61,7 +61,7 @@ pub enum SyntaxRule {
     Schema,
     /// The name of an expression's column
     ColumnName,
-    /// The names of the tables of a statement in the default dialect
+    /// The names of the tables of a script in either dialect
     Tables,
     /// The paths that a script reads as tables
     Paths,

@@ -42,7 +42,7 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
     let memory = if args.measure_module { Some(Box::pin(measure_module(&loaded, module_schema)).await?) } else { None };
     // If the job has a `point_in_time` section, show the SQL that was generated for it.
     let history_sql = job.tables.iter().find(|table| !table.generated_columns.is_empty()).and_then(|table| table.sql.as_deref());
-    let history_sql = history_sql.map(sheaf_sql_spec::history::without_spec);
+    let history_sql = history_sql.map(sheaf_sql_spec::stored_form::without_history);
     match args.output {
         OutputFormat::Json => {
             let mut value = serde_json::to_value(&plan).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;

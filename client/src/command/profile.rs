@@ -19,6 +19,8 @@ use sheaf_model_report::format;
 use sheaf_model_report::table::ColumnAlign;
 use sheaf_sql_planner::frontend::select_all_sql;
 use sheaf_sql_spec::PREPARED;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::script::parse_script;
 use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::{TableFormat as FileFormat, TableSpec, quote_identifier, quote_literal};
 
@@ -167,7 +169,8 @@ pub(super) async fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathB
     let mut tables: Vec<TableSpec> = setup::absolute_tables(&named_paths)?.into_iter().map(to_table).collect();
     if is_query {
         let declared: Vec<String> = tables.iter().map(|table| table.name.clone()).collect();
-        tables.extend(sql_catalog::list_path_tables(&args.source, &declared, &args.csv)?);
+        let script = parse_script(&SqlQuery::decode(&args.source)).map_err(ExecutionError::from)?;
+        tables.extend(sql_catalog::list_path_tables(&script, &declared, &args.csv)?);
     }
     let roots = tables
         .iter()

@@ -1,5 +1,6 @@
 //! The hidden command `sheaf spark-syntax`, which parses SQL for the Python package. It needs no cluster.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 
 use serde_json::json;
@@ -7,10 +8,9 @@ use sheaf_errors::{ExitReason, JobError};
 use sheaf_sql_spark::translate::name_expression;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::error::SqlError;
-use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
-use sheaf_sql_syntax::spark::tree;
-use sheaf_sql_syntax::statement::references::{find_paths, find_references};
-use sheaf_sql_syntax::statement::session::{analyze_statement, find_parameters};
+use sheaf_sql_syntax::references::list_references;
+use sheaf_sql_syntax::script::{find_paths, parse_script};
+use sheaf_sql_syntax::spark_connect;
 use sheaf_table_spec::SqlDialect;
 
 use super::print_raw;
@@ -23,7 +23,7 @@ pub fn print_syntax(rule: SyntaxRule, input: &mut dyn Read) -> Result<ExitReason
     let text = std::io::read_to_string(input).map_err(|e| CommandError::usage(format!("failed to read the SQL: {e}")))?;
     let sql = SqlQuery::new(SqlDialect::Spark, &text);
     let locate = |error: SqlError| {
-        let place = error.position(&text).map(|(line, column)| {
+        let place = sql.find_position(&error).map(|(line, column)| {
             let source = text.lines().nth(line - 1).unwrap_or_default();
             let excerpt: String = source.chars().skip(column.saturating_sub(60)).take(120).collect();
             format!("\n  in line {line}: {}", excerpt.trim())
@@ -32,33 +32,23 @@ pub fn print_syntax(rule: SyntaxRule, input: &mut dyn Read) -> Result<ExitReason
         statement_error(JobError { path: String::new(), message, hint: error.hint, kind: error.kind })
     };
     let analysis = match rule {
-        SyntaxRule::Parameters => json!(find_parameters(&sql)),
-        SyntaxRule::Statement => json!(analyze_statement(&sql).map_err(statement_error)?),
-        SyntaxRule::Query => json!(tree::parse_query(&text).map_err(locate)?),
-        SyntaxRule::Item => json!(tree::parse_item(&text).map_err(locate)?),
-        SyntaxRule::Schema => json!(tree::parse_schema(&text).map_err(locate)?),
-        SyntaxRule::ColumnName => json!(name_expression(&text).map_err(locate)?),
-        SyntaxRule::Tables => {
-            let references = find_references(&SqlQuery::new(SqlDialect::Sheaf, &text));
-            let names: Vec<String> = references.into_iter().map(|reference| reference.name).collect();
-            json!(names)
-        }
-        SyntaxRule::Paths => json!(find_paths(&SqlQuery::decode(&text))),
-        SyntaxRule::Words => json!(split_at_words(&sql)),
+        SyntaxRule::Parameters => json!(spark_connect::find_parameters(&text)),
+        SyntaxRule::Statement => json!(spark_connect::analyze_statement(&sql).map_err(locate)?),
+        SyntaxRule::Query => json!(spark_connect::parse_query(&sql).map_err(locate)?),
+        SyntaxRule::Item => json!(spark_connect::parse_item(&sql).map_err(locate)?),
+        SyntaxRule::Schema => json!(spark_connect::parse_schema(&sql).map_err(locate)?),
+        SyntaxRule::ColumnName => json!(name_expression(&sql).map_err(locate)?),
+        SyntaxRule::Tables => json!(list_tables(&text)),
+        // A script with a syntax error reads nothing. The command that runs it reports the error.
+        SyntaxRule::Paths => json!(find_paths(&parse_script(&SqlQuery::decode(&text)).unwrap_or_default())),
+        SyntaxRule::Words => json!(spark_connect::split_at_words(&text)),
     };
     print_raw(&analysis.to_string())
 }
 
-fn split_at_words(sql: &SqlQuery) -> Vec<&str> {
-    let tokens = SqlTokens::new(sql);
-    let mut pieces = Vec::new();
-    let mut end = 0;
-    for index in (0..tokens.count()).filter(|index| tokens.kind(*index) == Some(TokenKind::Word)) {
-        let word = tokens.bytes(index..index + 1);
-        pieces.push(&tokens.sql[end..word.start]);
-        end = word.end;
-        pieces.push(&tokens.sql[word]);
-    }
-    pieces.push(&tokens.sql[end..]);
-    pieces
+/// Returns the tables that a script names in each dialect in which it is valid.
+fn list_tables(text: &str) -> BTreeSet<String> {
+    let scripts = [SqlDialect::Sheaf, SqlDialect::Spark].map(|dialect| parse_script(&SqlQuery::from_input(text, dialect)));
+    let statements = scripts.iter().flatten().flatten();
+    statements.flat_map(|statement| list_references(&statement.tree, statement.sql.dialect())).map(|table| table.name).collect()
 }

@@ -22,7 +22,8 @@ use sheaf_sql_functions::default_dialect::catalog::SqlFunctionInfo;
 use sheaf_sql_planner::session::list_functions;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::table_change::ChangeCounts;
-use sheaf_sql_syntax::statement::{ScriptStatement, parse_script};
+use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::script::parse_script;
 use sheaf_table_spec::SqlDialect;
 use tonic::{Status, Streaming};
 
@@ -32,7 +33,7 @@ use super::result_writer::{ResultSummary, ResultWriter};
 use super::scoring_input::implicit_root;
 use super::sql_catalog::QueryCatalog;
 use super::sql_models::{ModelStatement, statement_error, take_job_result};
-use super::sql_session::SqlSession;
+use super::sql_session::{SqlSession, has_result};
 use super::upload::PendingUpload;
 use super::{print, print_json, print_warning, setup};
 use crate::cli::{OnOff, RowFormat, SqlArgs};
@@ -228,7 +229,7 @@ async fn execute_query(
     let script = parse_script(&SqlQuery::decode(&request.sql)).map_err(statement_error)?;
     check_results(args, &script)?;
     let QueryCatalog { mut job, code, roots, table_names, named_paths } =
-        Box::pin(QueryCatalog::load(args, &request.sql)).await?;
+        Box::pin(QueryCatalog::load(args, &request.sql, &script)).await?;
     let Some(workers) = count_embedded_workers(args)? else {
         let connection = resolve_connection(&args.connect).map_err(|failure| match failure.exit {
             ExitReason::Usage => {
@@ -253,7 +254,7 @@ async fn execute_query(
             is_replicated: split_addresses(&connection.target.address)?.len() > 1,
             progress,
         };
-        let session = SqlSession::new(request, job, table_names, args.quiet);
+        let session = SqlSession::new(request, &script, job, table_names, args.quiet);
         return Box::pin(
             runner.run(session, script, writer, async || RemoteCluster::connect(&connection, Some(&namespace)).await),
         )
@@ -269,7 +270,7 @@ async fn execute_query(
     let mut cluster = EmbeddedCluster::start(options).await?;
     let run_statement = async |client: QueryClient, channel: ClusterChannel| {
         let runner = ScriptRunner { args, client, is_replicated: false, progress };
-        let session = SqlSession::new(request, job, table_names, args.quiet);
+        let session = SqlSession::new(request, &script, job, table_names, args.quiet);
         Box::pin(runner.run(session, script, writer, async || Ok(RemoteCluster::for_embedded(channel.clone())))).await
     };
     let connections = tokio::try_join!(cluster.query_client(), cluster.channel());
@@ -295,17 +296,17 @@ fn shows_all_results(args: &SqlArgs) -> bool {
 }
 
 /// Rejects a script before it runs if the output could not hold all its rows.
-fn check_results(args: &SqlArgs, script: &[ScriptStatement]) -> Result<(), CommandError> {
+fn check_results(args: &SqlArgs, script: &[Statement]) -> Result<(), CommandError> {
     let Some(last) = find_last_result(script) else { return Ok(()) };
-    if shows_all_results(args) || !script[..last].iter().any(ScriptStatement::is_query) {
+    if shows_all_results(args) || !script[..last].iter().any(Statement::is_query) {
         return Ok(());
     }
     let remedy = "keep one query, after any CREATE MODEL, or print all results as tables";
     Err(CommandError::usage(format!("more than one SQL statement returns rows, but this output holds one result; {remedy}")))
 }
 
-fn find_last_result(script: &[ScriptStatement]) -> Option<usize> {
-    script.iter().rposition(|statement| statement.is_query() || matches!(statement, ScriptStatement::CreateModel(_)))
+fn find_last_result(script: &[Statement]) -> Option<usize> {
+    script.iter().rposition(has_result)
 }
 
 /// Runs the statements of a script in order, until one fails.
@@ -321,17 +322,17 @@ impl ScriptRunner<'_> {
     async fn run(
         &self,
         mut session: SqlSession,
-        script: Vec<ScriptStatement>,
+        script: Vec<Statement>,
         writer: &mut ResultWriter,
         connect: impl AsyncFn() -> Result<RemoteCluster, CommandError>,
     ) -> Result<QueryOutcome, CommandError> {
         let last_result = find_last_result(&script);
         let mut outcome = None;
         let mut last_change = None;
-        for (index, statement) in script.into_iter().enumerate() {
+        for (index, statement) in script.iter().enumerate() {
             let Some(mut request) = until_interrupted(session.apply(statement, &self.client)).await? else { continue };
             let is_change = !request.idempotency_key.is_empty();
-            if let Some(statement) = ModelStatement::parse(&request, self.args.quiet)? {
+            if let Some(statement) = ModelStatement::bind(statement, &request, self.args.quiet)? {
                 let cluster = connect().await?;
                 request = Box::pin(statement.run(&cluster, &self.client)).await?;
             }

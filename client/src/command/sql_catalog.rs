@@ -6,10 +6,9 @@ use serde_json::json;
 use sheaf_job_spec::Job;
 use sheaf_job_spec::file::parse_query_param;
 use sheaf_proto::v1;
-use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::statement::references::find_paths;
-use sheaf_sql_syntax::statement::statements::CatalogStatement;
-use sheaf_sql_syntax::statement::{ScriptStatement, parse_script};
+use sheaf_sql_syntax::script::find_paths;
+use sheaf_sql_syntax::statement::catalog::CatalogStatement;
+use sheaf_sql_syntax::{Statement, StatementKind};
 use sheaf_table_spec::{JobParam, TableSpec};
 
 use super::python::{CodeSnapshot, pin_job};
@@ -33,10 +32,10 @@ pub struct QueryCatalog {
 }
 
 impl QueryCatalog {
-    /// Reads the flags, and the job file if there is one.
-    pub async fn load(args: &SqlArgs, statement: &str) -> Result<Self, CommandError> {
-        let mut catalog = Self::load_tables(args, statement).await?;
-        let path_tables = list_path_tables(statement, &catalog.table_names, &args.csv)?;
+    /// Reads the flags, and the job file if there is one. `text` is the SQL of `script`.
+    pub async fn load(args: &SqlArgs, text: &str, script: &[Statement]) -> Result<Self, CommandError> {
+        let mut catalog = Self::load_tables(args, text, script).await?;
+        let path_tables = list_path_tables(script, &catalog.table_names, &args.csv)?;
         catalog.named_paths.extend(setup::absolute_tables(&args.table)?.into_iter().map(|(_, path)| path));
         catalog.named_paths.extend(path_tables.iter().map(|table| table.path.clone()));
         catalog.table_names.extend(path_tables.iter().map(|table| table.name.clone()));
@@ -52,10 +51,10 @@ impl QueryCatalog {
         Ok(catalog)
     }
 
-    async fn load_tables(args: &SqlArgs, statement: &str) -> Result<Self, CommandError> {
+    async fn load_tables(args: &SqlArgs, text: &str, script: &[Statement]) -> Result<Self, CommandError> {
         let mut roots = args.allow_root.clone();
         let Some(file) = &args.job else {
-            let job = read_flags(args, statement)?;
+            let job = read_flags(args, script)?;
             return Ok(Self {
                 table_names: list_names(&job),
                 job,
@@ -68,11 +67,11 @@ impl QueryCatalog {
         roots.push(loaded.directory.clone());
         // The feature steps and learners may name pretrained models, which a query does not need.
         let mut job = Job { features: Vec::new(), train: None, tune: None, ..loaded.file.job.clone() };
-        let code = match select_mentioned(&job, statement).uses_python() {
+        let code = match select_mentioned(&job, text).uses_python() {
             true => pin_job(&loaded, &mut job).await?,
             false => CodeSnapshot::default(),
         };
-        Ok(Self { job: select_mentioned(&job, statement), code, roots, table_names: list_names(&job), named_paths: Vec::new() })
+        Ok(Self { job: select_mentioned(&job, text), code, roots, table_names: list_names(&job), named_paths: Vec::new() })
     }
 }
 
@@ -90,10 +89,10 @@ pub fn table_from_flag((name, path): (String, String), csv_args: &CsvArgs) -> Ta
     TableSpec { csv: csv_args.options(), excel: csv_args.excel_options(&path), ..TableSpec::from_flag(&name, path) }
 }
 
-/// Returns a table for each path of a statement, as `--table PATH=PATH` would declare it. A string that is one of the `declared`
+/// Returns a table for each path of a script, as `--table PATH=PATH` would declare it. A string that is one of the `declared`
 /// names is no path, nor is a plain word that names no file.
-pub fn list_path_tables(statement: &str, declared: &[String], csv_args: &CsvArgs) -> Result<Vec<TableSpec>, CommandError> {
-    let mut paths = find_paths(&SqlQuery::decode(statement));
+pub fn list_path_tables(script: &[Statement], declared: &[String], csv_args: &CsvArgs) -> Result<Vec<TableSpec>, CommandError> {
+    let mut paths = find_paths(script);
     paths.retain(|path| !declared.contains(path) && (path.contains(['.', '/', '*', '?', '[']) || Path::new(path).exists()));
     let to_table = |path: String| {
         let table = table_from_flag((String::new(), setup::absolute_location(&path)?), csv_args);
@@ -112,16 +111,15 @@ pub fn mentions(sql: &str, name: &str) -> bool {
     name.split(is_separator).all(|part| part.is_empty() || sql.split(is_separator).any(|word| word.eq_ignore_ascii_case(part)))
 }
 
-/// Returns whether a script writes rows to a table. The caller has reported its syntax errors.
-fn writes_rows(script: &str) -> bool {
-    let writes = |statement: &ScriptStatement| {
-        let ScriptStatement::Catalog(_, statement) = statement else { return false };
-        matches!(**statement, CatalogStatement::CreateTable(..) | CatalogStatement::Insert(_) | CatalogStatement::Change)
-    };
-    parse_script(&SqlQuery::decode(script)).is_ok_and(|statements| statements.iter().any(writes))
+/// Returns whether a script writes rows to a table.
+fn writes_rows(script: &[Statement]) -> bool {
+    script.iter().any(|statement| {
+        let StatementKind::Catalog(statement) = &statement.kind else { return false };
+        matches!(**statement, CatalogStatement::CreateTable(..) | CatalogStatement::Insert(_) | CatalogStatement::Change(_))
+    })
 }
 
-fn read_flags(args: &SqlArgs, script: &str) -> Result<Job, CommandError> {
+fn read_flags(args: &SqlArgs, script: &[Statement]) -> Result<Job, CommandError> {
     let mut job = Job::named("statement");
     job.tables = setup::absolute_tables(&args.table)?.into_iter().map(|table| table_from_flag(table, &args.csv)).collect();
     for (name, value) in &args.set {

@@ -8,14 +8,16 @@ use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_data_shards::query::wire::QueryResultDecoder;
 use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_job_spec::Job;
-use sheaf_job_spec::sql_models::{CreateModel, ExistingModelRule, ReportCall, ReportFunction, TRAINING_VIEW, evaluate, inspect};
+use sheaf_job_spec::sql_models::{CreateModel, ReportCall, ReportFunction, TRAINING_VIEW, evaluate, inspect};
 use sheaf_learn::metrics::MAX_CONFUSION_CLASSES;
 use sheaf_learn::registry;
 use sheaf_model_registry::job_result::{JobResult, PerSplit};
 use sheaf_model_registry::models::ModelRecord;
 use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
-use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::sql_models::STATEMENT_PATH;
+use sheaf_sql_syntax::statement::catalog::ExistingObjectRule;
+use sheaf_sql_syntax::{Statement, StatementKind};
 use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{SqlDialect, TableSpec};
@@ -32,7 +34,7 @@ use crate::watch::interrupted;
 /// A statement that runs jobs.
 pub struct ModelStatement {
     request: v1::RunQueryRequest,
-    sql: SqlQuery,
+    statement: Statement,
     /// A job that has only the statement's tables, parameters and functions.
     base: Job,
     creation: Option<CreateModel>,
@@ -45,17 +47,19 @@ pub fn statement_error(error: JobError) -> CommandError {
 }
 
 impl ModelStatement {
-    /// Returns `None` for an ordinary query.
-    pub fn parse(request: &v1::RunQueryRequest, quiet: bool) -> Result<Option<Self>, CommandError> {
+    /// Returns `None` for a statement that needs no model. `request` is the one that would run it.
+    pub fn bind(statement: &Statement, request: &v1::RunQueryRequest, quiet: bool) -> Result<Option<Self>, CommandError> {
         let mut base = Job::named("statement");
         base.tables = serde_json::from_slice(request.tables.as_bytes()).map_err(ExecutionError::internal)?;
         base.params = serde_json::from_slice(request.params.as_bytes()).map_err(ExecutionError::internal)?;
         base.functions = serde_json::from_slice(request.functions.as_bytes()).map_err(ExecutionError::internal)?;
         base.python = serde_json::from_slice(request.python.as_bytes()).map_err(ExecutionError::internal)?;
         base.catalog = serde_json::from_slice(request.catalog.as_bytes()).map_err(ExecutionError::internal)?;
-        let sql = SqlQuery::decode(&request.sql);
-        let creation = CreateModel::parse(&sql, &base.params).map_err(statement_error)?;
-        if creation.is_none() && ReportCall::find_last(&sql, &base.params).map_err(statement_error)?.is_none() {
+        let creation = match &statement.kind {
+            StatementKind::CreateModel(declared) => Some(CreateModel::bind(declared, &base.params).map_err(statement_error)?),
+            _ => None,
+        };
+        if creation.is_none() && ReportCall::find_last(statement, &base.params).map_err(statement_error)?.is_none() {
             return Ok(None);
         }
         if request.explain {
@@ -65,7 +69,7 @@ impl ModelStatement {
         if request.now_ns.is_some() {
             return Err(CommandError::usage("--now does not apply to CREATE MODEL or ML.EVALUATE; pass the time with --set"));
         }
-        Ok(Some(Self { request: request.clone(), sql, base, creation, quiet }))
+        Ok(Some(Self { request: request.clone(), statement: statement.clone(), base, creation, quiet }))
     }
 
     /// Runs the jobs, and returns the query that produces the statement's result.
@@ -78,7 +82,7 @@ impl ModelStatement {
             }
             None => {
                 self.replace_reports(cluster).await?;
-                self.sql.encode()
+                self.statement.sql.encode()
             }
         };
         // The query would warn about the tables that only the jobs have read.
@@ -88,7 +92,7 @@ impl ModelStatement {
 
     /// Replaces each call of a [`ReportFunction`] by a view of its result.
     async fn replace_reports(&mut self, cluster: &RemoteCluster) -> Result<(), CommandError> {
-        while let Some(call) = ReportCall::find_last(&self.sql, &self.base.params).map_err(statement_error)? {
+        while let Some(call) = ReportCall::find_last(&self.statement, &self.base.params).map_err(statement_error)? {
             let record = cluster.resolve_model(&call.reference).await?;
             let version = record.pinned_reference();
             let lacks = |part: &str| CommandError::usage(format!("{version} has no {part}"));
@@ -103,7 +107,8 @@ impl ModelStatement {
                 }
                 ReportFunction::GlobalExplain => inspect::select_attributions(&version, record.job, &mut self.base),
             };
-            self.sql = call.replace(&self.sql, result, &mut self.base);
+            let sql = call.replace(&self.statement.sql, result, &mut self.base);
+            self.statement = Statement::parse(&sql).map_err(|error| statement_error(error.into_job_error(STATEMENT_PATH)))?;
         }
         Ok(())
     }
@@ -116,8 +121,8 @@ impl ModelStatement {
         client: &QueryClient,
     ) -> Result<Option<u32>, CommandError> {
         match (cluster.resolve_model(&creation.name).await, creation.if_exists) {
-            (Ok(record), ExistingModelRule::Keep) => return Ok(record.version),
-            (Ok(record), ExistingModelRule::Fail) => {
+            (Ok(record), ExistingObjectRule::Keep) => return Ok(record.version),
+            (Ok(record), ExistingObjectRule::Fail) => {
                 let existing = record.pinned_reference();
                 return Err(CommandError::usage(format!(
                     "{existing} already exists; write CREATE OR REPLACE MODEL to add a version"

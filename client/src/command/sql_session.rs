@@ -5,10 +5,11 @@
 use sheaf_job_spec::Job;
 use sheaf_proto::v1;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::SqlTokens;
-use sheaf_sql_syntax::statement::references::{find_references, is_same_name, qualify_references};
-use sheaf_sql_syntax::statement::statements::{CatalogStatement, CreateTarget, ExistingObjectRule, ObjectKind, ShowStatement};
-use sheaf_sql_syntax::statement::{ScriptStatement, parse_script};
+use sheaf_sql_syntax::references::{is_same_name, list_references, qualify_references};
+use sheaf_sql_syntax::statement::catalog::{CatalogStatement, CreateTarget, ExistingObjectRule, ObjectKind, ShowStatement};
+use sheaf_sql_syntax::statement::session::SessionCommand;
+use sheaf_sql_syntax::tree::{NodeKind, SyntaxNode};
+use sheaf_sql_syntax::{Statement, StatementKind};
 use sheaf_table_spec::{TableSpec, quote_identifier};
 
 use super::print_warning;
@@ -17,11 +18,20 @@ use super::sql_models::collect_rows;
 use crate::embedded::QueryClient;
 use crate::error::CommandError;
 
+const OVERWRITE_MODE: &str = "spark.sql.sources.partitionOverwriteMode";
+
+/// Returns whether a statement returns rows.
+pub fn has_result(statement: &Statement) -> bool {
+    statement.is_query() || matches!(statement.kind, StatementKind::CreateModel(_))
+}
+
 /// The state of a script.
 pub struct SqlSession {
     /// The request for the whole script.
     request: v1::RunQueryRequest,
     script: SqlQuery,
+    /// Whether a statement of the script returns rows.
+    has_result: bool,
     /// The tables, parameters and functions from the command line.
     catalog: Job,
     table_names: Vec<String>,
@@ -34,33 +44,49 @@ pub struct SqlSession {
 
 impl SqlSession {
     /// Starts a session without views.
-    pub fn new(request: v1::RunQueryRequest, catalog: Job, table_names: Vec<String>, quiet: bool) -> Self {
-        Self { script: SqlQuery::decode(&request.sql), request, catalog, table_names, views: Vec::new(), qualifier: None, quiet }
+    pub fn new(
+        request: v1::RunQueryRequest,
+        statements: &[Statement],
+        catalog: Job,
+        table_names: Vec<String>,
+        quiet: bool,
+    ) -> Self {
+        Self {
+            script: SqlQuery::decode(&request.sql),
+            has_result: statements.iter().any(has_result),
+            request,
+            catalog,
+            table_names,
+            views: Vec::new(),
+            qualifier: None,
+            quiet,
+        }
     }
 
     /// Applies a statement, or returns the request that does. That of a change has an idempotency key.
     pub async fn apply(
         &mut self,
-        statement: ScriptStatement,
+        statement: &Statement,
         client: &QueryClient,
     ) -> Result<Option<v1::RunQueryRequest>, CommandError> {
-        let (sql, statement) = match statement {
-            ScriptStatement::Query(sql)
-                if SqlTokens::new(&sql).matches(0, "set spark . sql . sources . partitionOverwriteMode") =>
-            {
+        let mut request = self.build_request(&statement.sql);
+        let catalog_statement = match &statement.kind {
+            StatementKind::Catalog(statement) => &**statement,
+            StatementKind::Use(name) => return self.use_database(name.clone(), client).await.map(|()| None),
+            StatementKind::Session(SessionCommand::Set { key, .. }) if key.eq_ignore_ascii_case(OVERWRITE_MODE) => {
                 let remedy = "name the partitions with INSERT OVERWRITE … PARTITION (column = value), or set it in PySpark";
                 return Err(CommandError::usage(format!("a script cannot set partitionOverwriteMode; {remedy}")));
             }
-            ScriptStatement::Query(sql) | ScriptStatement::CreateModel(sql) => return Ok(Some(self.build_request(&sql))),
-            ScriptStatement::Use(name) => return self.use_database(name, client).await.map(|()| None),
-            ScriptStatement::Catalog(sql, statement) => (sql, *statement),
+            StatementKind::Session(SessionCommand::CreateSourceView { .. }) => {
+                return Err(CommandError::usage("only PySpark has CREATE VIEW … USING; to read files, pass --table NAME=PATH"));
+            }
+            _ => return Ok(Some(request)),
         };
-        let mut request = self.build_request(&sql);
-        match statement {
+        match catalog_statement {
             CatalogStatement::CreateView(creation, query)
-                if creation.is_temporary || self.needs_session(&creation.name, &query) =>
+                if creation.is_temporary || self.needs_session(&creation.name, statement) =>
             {
-                return self.create_temporary_view(creation, &query, client).await.map(|()| None);
+                return self.create_temporary_view(creation.clone(), query, client).await.map(|()| None);
             }
             CatalogStatement::Drop(removal)
                 if removal.kind != ObjectKind::Database && self.find_view(&removal.name).is_some() =>
@@ -89,16 +115,15 @@ impl SqlSession {
     }
 
     /// Returns whether a view uses or replaces something that ends with the script, or only names values for its queries.
-    fn needs_session(&self, name: &str, query: &SqlQuery) -> bool {
-        let references = find_references(query);
+    fn needs_session(&self, name: &str, statement: &Statement) -> bool {
+        let references = list_references(&statement.tree, statement.sql.dialect());
+        let is_own_function = |call: &SyntaxNode| self.catalog.functions.keys().any(|name| name.to_lowercase() == call.name());
         // Release 0.4.0 stored no views, and its scripts must remain repeatable. They all have a result.
-        let has_result =
-            |statement: &ScriptStatement| statement.is_query() || matches!(statement, ScriptStatement::CreateModel(_));
         self.is_own(name)
-            || (references.is_empty() && parse_script(&self.script).is_ok_and(|script| script.iter().any(has_result)))
+            || (references.is_empty() && self.has_result)
             || references.iter().any(|reference| self.is_own(&reference.name))
-            || SqlTokens::new(query).list_parameters().iter().any(|name| self.catalog.params.contains_key(name))
-            || self.catalog.functions.keys().any(|function| mentions(query.text(), function))
+            || statement.tree.find(NodeKind::Parameter).any(|parameter| self.catalog.params.contains_key(parameter.name()))
+            || statement.tree.find(NodeKind::Call).any(is_own_function)
     }
 
     async fn create_temporary_view(

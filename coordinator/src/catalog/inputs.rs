@@ -11,7 +11,7 @@ use sheaf_job_spec::Job;
 use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
 use sheaf_model_registry::models::ModelRegistry;
 use sheaf_sql_spec::{PREPARED, SqlQuery};
-use sheaf_sql_syntax::statement::references::{find_references, is_same_name, qualify_references};
+use sheaf_sql_syntax::references::{find_references, is_same_name, qualify_references};
 use sheaf_table_spec::{SqlDialect, TableFormat, TableSpec};
 
 use super::columns::select_no_rows;

@@ -12,10 +12,7 @@ use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::open_table::open_table;
-use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::SqlTokens;
-use sheaf_sql_syntax::statement::statements::{ExistingObjectRule, ObjectKind};
-use sheaf_sql_syntax::table_change::changed_table;
+use sheaf_sql_syntax::statement::catalog::{ExistingObjectRule, ObjectKind};
 use sheaf_table_spec::{SparkOutput, TableFormat, TableSpec, WriteMode, WriteOptions};
 
 use super::columns::{check_same_columns, list_columns, list_file_types};
@@ -92,12 +89,10 @@ pub async fn resolve_outputs(
     request: &mut JobRequest,
 ) -> Result<Vec<TableOutput>, ExecutionError> {
     let settings = request.job().catalog_settings();
-    let statement = SqlQuery::decode(request.job().prepare.as_deref().unwrap_or_default());
-    if let Some(name) = changed_table(&statement) {
-        request.job_mut().bind_changed_table()?;
+    if let Some(change) = request.job_mut().bind_changed_table()? {
         let location = request.job().write.prepared.clone().unwrap_or_default();
         reject_upload(execution, store, &location)?;
-        let description = format!("{} {name} at {location}", SqlTokens::new(&statement).value(0).to_uppercase());
+        let description = format!("{} {} at {location}", change.operation.name(), change.table);
         return Ok(vec![TableOutput { description, location, entry: None }]);
     }
     let write = &request.job().write;

@@ -8,7 +8,7 @@ use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::JobError;
 use sheaf_errors::suggest::suggest_name;
 use sheaf_job_spec::catalog::DEFAULT_DATABASE;
-use sheaf_sql_syntax::statement::statements::{DropStatement, ExistingObjectRule, ObjectKind};
+use sheaf_sql_syntax::statement::catalog::{DropStatement, ExistingObjectRule, ObjectKind};
 use sheaf_table_spec::{CsvOptions, TableFormat, TableSpec};
 
 /// The qualifier of the names in a stored view, which keeps a query's own tables from hiding them.

@@ -19,9 +19,11 @@ use sheaf_proto::v1::query_service_server::QueryService;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_sql_distributed::{DistributedQueryRunner, ExplainMode};
+use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::sql_models::SqlModels;
-use sheaf_sql_syntax::model_calls::expansion::ModelCallScope;
-use sheaf_sql_syntax::statement::statements::CatalogStatement;
+use sheaf_sql_syntax::model_calls::ModelCallScope;
+use sheaf_sql_syntax::statement::catalog::CatalogStatement;
+use sheaf_sql_syntax::{Statement, StatementKind};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,7 +31,7 @@ use tonic::{Request, Response, Status};
 
 use super::query_code::enable_python;
 use super::query_slots::{QuerySlots, QueryTicket};
-use super::statements::{StatementOutcome, StatementRequest, parse_statement, run_statement};
+use super::statements::{StatementOutcome, StatementRequest, run_statement};
 use crate::access::{Caller, NamespaceRole};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
@@ -131,6 +133,8 @@ struct DecodedQuery {
     explain: bool,
     /// The `EXPLAIN` keywords that were removed from the statement.
     explain_mode: Option<ExplainMode>,
+    /// The error with which the parser has rejected the SQL.
+    syntax_error: Option<JobError>,
     /// The statement if it is no query, with the locks of the idempotency keys.
     statement: Option<Box<(CatalogStatement, StatementRequest, Arc<SubmitLocks>)>>,
 }
@@ -146,20 +150,33 @@ impl DecodedQuery {
         code.params = parse_json("parameters", &request.params)?;
         let origin = request.origin.as_ref().map(ProgramAction::from_proto);
         let v1::RunQueryRequest { mut sql, max_rows, max_bytes, explain, partitions, now_ns, idempotency_key: key, .. } = request;
-        let explain_mode = ExplainMode::take_from(&mut sql);
         let current_time = || i64::try_from(now().0.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let now_ns = now_ns.unwrap_or_else(current_time);
         // Compute one extra row, to detect whether the result was truncated.
         let row_limit = (max_rows > 0).then(|| max_rows.saturating_add(1));
         let partitions = (partitions > 0).then(|| (partitions as usize).min(MAX_PARTITIONS));
-        let statement = match parse_statement(&sql, !key.is_empty()).filter(|_| !explain && explain_mode.is_none()) {
-            Some(statement) => {
-                let job = Job { name: "sql".to_owned(), prepare: Some(sql.clone()), ..code.clone() };
-                let request = StatementRequest { origin, ..StatementRequest::new(job, now_ns, user, &namespace, &key)? };
-                Some(Box::new((statement, request, Arc::clone(locks))))
+
+        let written = SqlQuery::decode(&sql);
+        let parsed = Statement::parse(&written).map_err(|error| written.locate_error(error, JOB_PATH));
+        let mut explain_mode = None;
+        let mut statement = None;
+        match &parsed {
+            Ok(Statement { kind: StatementKind::Explain { analyzes, query }, .. }) => {
+                explain_mode = Some(if *analyzes { ExplainMode::Analyze } else { ExplainMode::Plan });
+                sql = written.with_text(query.clone()).encode();
             }
-            None => None,
-        };
+            // A change needs an idempotency key. The planner rejects anything else that is no query.
+            Ok(parsed @ Statement { kind: StatementKind::Catalog(kind), .. })
+                if !explain && (parsed.is_query() || !key.is_empty()) =>
+            {
+                let job = Job { name: "sql".to_owned(), ..code.clone() };
+                let request = StatementRequest { origin, ..StatementRequest::new(job, parsed, now_ns, user, &namespace, &key)? };
+                statement = Some(Box::new((CatalogStatement::clone(kind), request, Arc::clone(locks))));
+            }
+            _ => {}
+        }
+        let syntax_error = parsed.err();
+
         let request = QueryRequest {
             sql,
             tables: code.tables.clone(),
@@ -179,6 +196,7 @@ impl DecodedQuery {
             max_bytes: zero_to_unlimited(max_bytes),
             explain,
             explain_mode,
+            syntax_error,
             statement,
         })
     }
@@ -287,6 +305,9 @@ async fn apply_catalog(
     context: &CoordinatorContext,
     query: &mut DecodedQuery,
 ) -> Result<Option<StatementOutcome>, ExecutionError> {
+    if let Some(error) = query.syntax_error.take() {
+        return Err(error.into());
+    }
     if let Some(parts) = query.statement.take() {
         // A client that disconnects must not interrupt the deletion of a dropped table.
         let context = context.clone();

@@ -53,7 +53,7 @@ impl JobRequest {
             }
             table.rules = table.rules.min(previous.rules);
             // Older releases stored the view for point-in-time features (`history`) without its specification.
-            if table.sql.as_deref().map(sheaf_sql_spec::history::without_spec) == previous.sql.as_deref() {
+            if table.sql.as_deref().map(sheaf_sql_spec::stored_form::without_history) == previous.sql.as_deref() {
                 table.sql.clone_from(&previous.sql);
             }
         }

@@ -3,7 +3,8 @@
 use sheaf_errors::JobError;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::table_change::find_table;
-use sheaf_sql_syntax::table_change::{TableChange, changed_table};
+use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::statement::table_change::TableChange;
 use sheaf_table_spec::{SchemaMode, WriteMode, WriteOptions};
 
 use crate::{Job, WriteSpec};
@@ -27,13 +28,23 @@ impl Job {
 
     /// Returns whether `prepare` is a statement that changes a table.
     pub fn changes_table(&self) -> bool {
-        self.prepare.as_deref().is_some_and(|sql| changed_table(&SqlQuery::decode(sql)).is_some())
+        self.prepare
+            .as_deref()
+            .is_some_and(|sql| Statement::parse(&SqlQuery::decode(sql)).is_ok_and(|parsed| parsed.as_change().is_some()))
     }
 
-    /// Makes the table that `prepare` changes the job's output, so that all checks of outputs apply to it.
-    pub fn bind_changed_table(&mut self) -> Result<(), JobError> {
-        let statement = SqlQuery::decode(self.prepare.as_deref().unwrap_or_default());
-        let Some(change) = TableChange::parse(&statement, "prepare")? else { return Ok(()) };
+    /// Makes the table that `prepare` changes the job's output, so that all checks of outputs apply to it. Returns the
+    /// statement if it is such a change.
+    pub fn bind_changed_table(&mut self) -> Result<Option<TableChange>, JobError> {
+        let Some(sql) = self.prepare.as_deref().map(SqlQuery::decode) else { return Ok(None) };
+        let statement = match Statement::parse(&sql) {
+            Ok(statement) => statement,
+            // Any other job needs a query, whose errors the planner reports together with those of the other sections.
+            Err(error) if self.only_writes() => return Err(sql.locate_error(error, "prepare")),
+            Err(_) => return Ok(None),
+        };
+        let Some(change) = statement.as_change() else { return Ok(None) };
+
         let evolves_schema = change.evolves_schema || (change.source.is_some() && self.catalog_settings().schema_evolution);
         let mut options = WriteOptions {
             schema_mode: evolves_schema.then_some(SchemaMode::Merge),
@@ -54,6 +65,6 @@ impl Job {
             return Err(JobError::at("prepare", message).hint("move the other sections to a job of their own"));
         }
         self.write = write;
-        Ok(())
+        Ok(Some(change.clone()))
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! Queries are rewritten so that their results depend only on their inputs. `sheaf-sql-distributed` distributes the plans.
 
+mod column_references;
 pub mod execution_context;
 pub mod frontend;
 pub mod local;
+pub mod number_literals;
 pub mod open_table;
 pub mod optimizer;
-pub mod parser;
 pub mod predicate;
 mod relations;
 mod row_numbers;

@@ -2,7 +2,6 @@
 
 use arrow::datatypes::DataType;
 use sheaf_sql_functions::values::types::{canonical_type, map_types, type_name};
-use sheaf_sql_spec::sql_tokens::SESSION_HINT;
 use sheaf_table_spec::{SqlDialect, quote_literal};
 
 /// Returns whether a type is converted. Text never becomes a number, and only Spark's dialect drops a fraction.
@@ -39,11 +38,6 @@ pub fn assign_sql(value: &str, from: &DataType, to: &DataType, dialect: SqlDiale
         true => format!("coalesce(TRY_CAST(CAST({value} AS VARCHAR) AS {}), {cast})", spark_type_sql(to)),
         false => cast,
     }
-}
-
-/// Returns the hint for the conversions of a statement that has `session_hint`. They fail even with ANSI mode off.
-pub fn assignment_hint(session_hint: &str) -> String {
-    if session_hint.is_empty() { String::new() } else { format!("{session_hint}{SESSION_HINT}ansi = true) */ ") }
 }
 
 /// Returns the SQL that casts a value, and fails if it does not fit.

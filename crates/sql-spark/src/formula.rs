@@ -1,14 +1,16 @@
 //! Separates the arithmetic of a custom metric from the arguments of its aggregates.
 
 use arrow::datatypes::DataType;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
 use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Literal};
-use sheaf_sql_syntax::spark::{is_listed, parse_expression, with_stack};
+use sheaf_sql_syntax::spark::{is_listed, parse_expression};
+use sheaf_sql_syntax::with_stack;
 
 /// Returns arithmetic over aggregates in the default dialect's syntax. The argument of each aggregate becomes a string that
 /// holds a numeric Spark expression: `sum(a / 2) / 3L` gives `(sum('a / 2') / 3)`.
-pub fn quote_aggregate_arguments(sql: &str) -> Result<String, SqlError> {
-    print(&parse_expression(sql)?, sql)
+pub fn quote_aggregate_arguments(sql: &SqlQuery) -> Result<String, SqlError> {
+    print(&parse_expression(sql)?, sql.text())
 }
 
 fn print(expr: &Expr, sql: &str) -> SqlResult<String> {

@@ -1,6 +1,6 @@
 //! The error for SQL that is invalid, or that Sheaf cannot give Spark's meaning.
 
-use sheaf_errors::{ErrorCode, ErrorKind};
+use sheaf_errors::{ErrorCode, ErrorKind, JobError};
 
 /// A rejected statement. The user has to change it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -10,7 +10,7 @@ pub struct SqlError {
     pub message: String,
     /// The suggested fix.
     pub hint: Option<String>,
-    /// The byte offset of the problem in the query.
+    /// The byte offset of the problem in the [text](crate::SqlQuery::text) of the query.
     pub offset: Option<usize>,
     /// The category.
     pub kind: ErrorKind,
@@ -46,10 +46,9 @@ impl SqlError {
         self
     }
 
-    /// Returns the line and column of the problem in the query `sql`. Both start at 1.
-    pub fn position(&self, sql: &str) -> Option<(usize, usize)> {
-        let before = sql.get(..self.offset?)?;
-        Some((before.matches('\n').count() + 1, before.chars().rev().take_while(|c| *c != '\n').count() + 1))
+    /// Returns the error of a job file's key, or of an ad-hoc statement.
+    pub fn into_job_error(self, path: &str) -> JobError {
+        JobError { path: path.to_owned(), message: self.message, hint: self.hint, kind: self.kind }
     }
 }
 

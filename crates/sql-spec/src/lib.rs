@@ -6,11 +6,12 @@ pub mod error;
 pub mod frame_column;
 pub mod history;
 pub mod job_sql;
+pub mod scanner;
 pub mod spark_settings;
 pub mod spark_types;
 pub mod sql_models;
 pub mod sql_query;
-pub mod sql_tokens;
+pub mod stored_form;
 pub mod table_change;
 pub mod table_copies;
 

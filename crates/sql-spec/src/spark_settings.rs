@@ -3,7 +3,12 @@
 //! They are written as a hint, `/*+ SESSION(ansi = false, time_zone = 'Europe/Paris') */`, which holds up to the end of the
 //! enclosing parentheses.
 
-use sheaf_table_spec::sql_dialect::SESSION_HINT;
+use sheaf_errors::ErrorCode;
+use sheaf_table_spec::SqlDialect;
+
+use crate::error::{SqlError, SqlResult};
+use crate::scanner::scan;
+use crate::stored_form::SESSION_HINT;
 
 /// The settings at one place in a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,24 +26,96 @@ impl Default for SparkSettings {
 }
 
 impl SparkSettings {
-    /// Returns the settings after a comment that starts with [`SESSION_HINT`], or `None` if it is malformed.
-    pub fn apply_hint(&self, comment: &str) -> Option<Self> {
-        let list = comment.strip_prefix(SESSION_HINT)?.strip_suffix("*/")?.trim_end().strip_suffix(')')?;
+    /// Returns the settings after a comment that starts with [`SESSION_HINT`].
+    pub fn apply_hint(&self, comment: &str) -> SqlResult<Self> {
+        let invalid = || {
+            let usage = "write /*+ SESSION(ansi = false, time_zone = 'Europe/Paris') */";
+            SqlError::new(format!("the hint `{comment:.100}` is not valid"), usage).with_code(ErrorCode::SyntaxError)
+        };
+        let list = comment.trim_start_matches(SESSION_HINT).trim_end_matches("*/").trim_end();
+
         let mut settings = self.clone();
-        for assignment in list.split(',') {
-            let (key, value) = assignment.split_once('=')?;
-            match (key.trim(), value.trim()) {
-                ("ansi", value @ ("true" | "false")) => settings.is_legacy = value == "false",
-                ("time_zone", name) => name.trim_matches('\'').clone_into(&mut settings.time_zone),
-                _ => return None,
+        for assignment in list.strip_suffix(')').ok_or_else(invalid)?.split(',') {
+            match assignment.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
+                Some(("ansi", value @ ("true" | "false"))) => settings.is_legacy = value == "false",
+                Some(("time_zone", name)) => name.trim_matches('\'').clone_into(&mut settings.time_zone),
+                _ => return Err(invalid()),
             }
         }
-        Some(settings)
+        Ok(settings)
     }
 
-    /// Returns the hint that gives these settings to a statement. The defaults need none.
-    pub fn to_hint(&self) -> Option<String> {
-        let hint = || format!("{SESSION_HINT}ansi = {}, time_zone = '{}') */ ", !self.is_legacy, self.time_zone);
-        (*self != Self::default()).then(hint)
+    /// Returns the time zone unless it is UTC.
+    pub fn local_zone(&self) -> Option<&str> {
+        (self.time_zone != "UTC").then_some(self.time_zone.as_str())
+    }
+}
+
+/// The settings with which a query starts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SessionHints {
+    settings: SparkSettings,
+    /// The hints as they were written. Data fingerprints and the seeds of `rand()` cover their spelling.
+    spelling: String,
+}
+
+impl SessionHints {
+    /// Returns the hints that state some settings. The defaults need none.
+    pub fn new(settings: &SparkSettings) -> Self {
+        if *settings == SparkSettings::default() {
+            return Self::default();
+        }
+        let spelling = format!("{SESSION_HINT}ansi = {}, time_zone = '{}') */ ", !settings.is_legacy, settings.time_zone);
+        Self { settings: settings.clone(), spelling }
+    }
+
+    /// Splits a query after the hints with which it starts. A malformed one stays in the query, whose parser reports it.
+    pub(crate) fn split(sql: &str) -> (Self, &str) {
+        let mut settings = SparkSettings::default();
+        let mut rest = sql;
+        while rest.trim_start().starts_with(SESSION_HINT)
+            && let Some((hint, after)) = rest.trim_start().split_once("*/")
+            && let Ok(applied) = settings.apply_hint(hint)
+        {
+            settings = applied;
+            rest = after;
+        }
+        (Self { settings, spelling: sql[..sql.len() - rest.len()].to_owned() }, rest)
+    }
+
+    /// Returns these hints, followed by those among some comments, without anything between them.
+    pub fn followed_by(&self, comments: &str) -> SqlResult<Self> {
+        let mut hints = Self::default();
+        let lexemes = [&self.spelling, comments].into_iter().flat_map(|text| scan(text, SqlDialect::Spark));
+        for hint in lexemes.filter(|lexeme| lexeme.text.starts_with(SESSION_HINT)) {
+            hints.settings = hints.settings.apply_hint(hint.text)?;
+            hints.spelling.push_str(hint.text);
+        }
+        Ok(hints)
+    }
+
+    /// Returns the hints with ANSI mode on.
+    #[must_use]
+    pub fn with_ansi(&self) -> Self {
+        if self.spelling.is_empty() {
+            return Self::default();
+        }
+        let settings = SparkSettings { is_legacy: false, ..self.settings.clone() };
+        Self { settings, spelling: format!("{}{SESSION_HINT}ansi = true) */ ", self.spelling) }
+    }
+
+    /// Returns the settings.
+    pub fn settings(&self) -> &SparkSettings {
+        &self.settings
+    }
+
+    /// Returns the hints as SQL.
+    pub fn spelling(&self) -> &str {
+        &self.spelling
+    }
+
+    /// Returns an expression in parentheses, in which it has these settings whatever those of its query are.
+    pub fn enclose(&self, expression: &str) -> String {
+        format!("({}{expression})", self.spelling)
     }
 }

@@ -1,7 +1,7 @@
-//! Model calls in SQL: `predict()`, and BigQuery ML's `ML.PREDICT`.
+//! Pinned models: the versions of the models that a job or a query calls with `predict()` or `ML.PREDICT`.
 //!
-//! When a job or query is accepted, each model that it calls is pinned to a version ([`SqlModel`]). Before planning, the
-//! calls are expanded like macros into calls of ordinary scalar functions, so neither dialect's parser knows their syntax.
+//! Each model is pinned when the job or query is accepted. Before planning, the calls are expanded like macros into calls of
+//! ordinary scalar functions, whose names identify the version.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +58,11 @@ impl ModelOutput {
     /// All outputs.
     pub const ALL: [Self; 7] =
         [Self::Prediction, Self::Probability, Self::Details, Self::Margins, Self::Leaves, Self::Attributions, Self::MlPredict];
+
+    /// Returns the output of the scalar function that has a name in any case.
+    pub fn from_function(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|output| *output != Self::MlPredict && output.name().eq_ignore_ascii_case(name))
+    }
 
     /// Returns the name of the function in SQL.
     pub fn name(self) -> &'static str {

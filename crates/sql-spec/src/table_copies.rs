@@ -9,3 +9,8 @@ pub fn name_copy(table: &str, version: &str) -> String {
 pub fn is_version_of(name: &str, table: &str) -> bool {
     name == table || name.starts_with(&name_copy(table, ""))
 }
+
+/// Returns the time after `AS OF` in the form of a table's `as_of`, given the session time zone unless that is UTC.
+pub fn qualify_time(time: &str, zone: Option<&str>) -> String {
+    zone.map_or_else(|| time.to_owned(), |zone| format!("{time}[{zone}]"))
+}

@@ -1,12 +1,5 @@
 //! SQL dialects, and their quoting of identifiers and strings.
 
-/// The start of the hint that sets ANSI mode and the time zone in Spark's dialect.
-pub const SESSION_HINT: &str = "/*+ SESSION(";
-
-/// The end of the marker of a query that has a `SESSION` hint. A release that would take the hint for a comment rejects this
-/// word, and shows it in its error.
-pub const SESSION_GUARD: &str = "SESSION_HINT_NEEDS_A_NEWER_RELEASE ";
-
 /// The dialect of a query.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SqlDialect {
@@ -24,29 +17,6 @@ impl SqlDialect {
     /// Returns the dialect that has one of the [`Self::NAMES`].
     pub fn from_name(name: &str) -> Option<Self> {
         Self::NAMES.iter().position(|known| *known == name).map(|index| [Self::Sheaf, Self::Spark][index])
-    }
-
-    /// Returns the marker with which a stored query in this dialect starts.
-    pub fn marker(self) -> &'static str {
-        match self {
-            Self::Sheaf => "",
-            Self::Spark => "SET dialect = spark; ",
-        }
-    }
-
-    /// Returns the dialect of a stored query, and its text without the marker.
-    ///
-    /// One space after the semicolon belongs to the marker, so that positions in the query are those that the user wrote.
-    pub fn split_marker(sql: &str) -> (Self, &str) {
-        let mut rest = sql;
-        for word in ["set", "dialect", "=", "spark", ";"] {
-            match rest.trim_start().split_at_checked(word.len()) {
-                Some((head, tail)) if head.eq_ignore_ascii_case(word) => rest = tail,
-                _ => return (Self::Sheaf, sql),
-            }
-        }
-        rest = rest.strip_prefix(' ').unwrap_or(rest);
-        (Self::Spark, rest.strip_prefix(SESSION_GUARD).unwrap_or(rest))
     }
 
     /// Quotes an identifier.

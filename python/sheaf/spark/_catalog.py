@@ -21,7 +21,7 @@ from ._options import Options, locate
 from ._reading import read, read_named
 from ._settings import get_settings
 from ._steps import list_lineage
-from ._syntax import parse_statement, split_at_words
+from ._syntax import list_references, split_at_words
 from ._text import quote, split_name
 from ._types import parse_schema
 from ._views import FILE_FORMATS
@@ -97,7 +97,7 @@ def list_sources(context: Context, names: Sequence[str]) -> list[str]:
     """Returns the locations that the engine may read for the names in a query, also through stored views."""
     keys = [qualify_name(context, name.removeprefix(f"{ENGINE_CATALOG}.")) for name in names]
     reached, queries = _follow_views(context, keys, context.engine.list_tables())
-    qualified = (name.partition(".") for name in (*names, *(name for sql in queries for name in _list_names(sql))))
+    qualified = (name.partition(".") for name in (*names, *(name for sql in queries for name in list_references(sql))))
     paths = [locate(path) for form, _, path in qualified if path and form.lower() in FILE_FORMATS]
     return [TABLE_SCHEME + key for key in reached] + paths
 
@@ -111,15 +111,11 @@ def _follow_views(context: Context, keys: Sequence[str], tables: Mapping[str, An
             continue
         # The last row has the view's query, but neither its dialect nor its current database.
         queries.append(context.engine.execute(f"DESCRIBE EXTENDED {quote_name(key)}")[1][-1].as_py())
-        names = {name.lower().rpartition(".")[2] for name in _list_names(queries[-1])}
+        names = {name.lower().rpartition(".")[2] for name in list_references(queries[-1])}
         for new, table in tables.items():
-            if new not in reached and (table["name"] in names or f'{table["name"]}"' in queries[-1].lower()):
+            if new not in reached and table["name"] in names:
                 reached.append(new)
     return reached, queries
-
-
-def _list_names(sql: str) -> list[str]:
-    return [node.names[0] for node in parse_statement(sql)[1].find("table_name")]
 
 
 def _mentions(sql: str, name: str) -> bool:

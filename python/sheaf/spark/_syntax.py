@@ -1,4 +1,4 @@
-"""Syntax trees from the engine's parser. `crates/sql-syntax/src/syntax_tree.rs` describes the kinds of nodes."""
+"""Syntax trees from the engine's parser. `crates/sql-syntax/src/tree.rs` describes the kinds of nodes."""
 
 from __future__ import annotations
 
@@ -60,9 +60,14 @@ def parse(rule: str, text: str) -> Node:
 
 
 def parse_statement(text: str) -> tuple[dict[str, Any], Node]:
-    """Returns the action and the tree of a statement, as in `crates/sql-syntax/src/statement/session.rs`."""
+    """Returns the action and the tree of a statement, as in `crates/sql-syntax/src/spark_connect`."""
     statement = _decode("statement", text)
     return statement["action"], statement["tree"]
+
+
+def list_references(text: str) -> list[str]:
+    """Returns the names of the tables that SQL of either dialect reads."""
+    return list(_decode("tables", text))
 
 
 def name_column(expression: str) -> str:

@@ -42,7 +42,7 @@ from ._listing import exists
 from ._options import Options, locate
 from ._queries import run_query
 from ._settings import get_settings
-from ._syntax import Node, enclose, split_at_words
+from ._syntax import Node, enclose
 from ._text import quote, split_name, string
 from ._types import type_sql
 from ._writing import has_path, label_commit
@@ -348,9 +348,9 @@ def _writes_rows(context: Context, action: Mapping[str, Any]) -> bool:
 
 
 def _locate_target(context: Context, action: Mapping[str, Any], tree: Node) -> str:
-    paths = [node.names[0] for node in tree.find("path")]
-    if paths and action["name"].partition(".")[2] == paths[0]:
-        return locate(paths[0])
+    path = action["name"].partition(".")[2]
+    if any(node.names[0] == path for node in tree.find("path")):
+        return locate(path)
     return f"table://{qualify_name(context, action['name'])}"
 
 
@@ -367,7 +367,7 @@ def _bind_views(
         cache = context.engine.cache
         if action["kind"] != "write" or key == qualify_name(context, target) or not cache.reads_table(key):
             return None
-        if "of" in map(str.lower, split_at_words(str(tree))[1::2]):
+        if tree.has("version"):
             return None  # The statement may read the table AS OF another version.
         frame = find_table(context, name)
         return frame if cache.find_level(frame) else None

@@ -15,6 +15,7 @@ mod model_import;
 mod mutate;
 mod spark_parsers;
 mod sql;
+mod statement;
 pub mod supervisor;
 mod table_file;
 
@@ -27,12 +28,13 @@ use tokio::runtime::Runtime;
 use crate::simulation::rng::SeededRng;
 
 /// All targets.
-pub const TARGETS: [FuzzTarget; 12] = [
+pub const TARGETS: [FuzzTarget; 13] = [
     delimited::TARGET,
     json::TARGET,
     libsvm::TARGET,
     job_file::TARGET,
     sql::TARGET,
+    statement::TARGET,
     model_import::TARGET,
     http_body::TARGET,
     spark_parsers::JAVA_REGEX,

@@ -10,9 +10,10 @@ use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::Job;
-use sheaf_sql_planner::parser::number_literals::{check_literals, with_exact_decimals};
+use sheaf_sql_planner::number_literals::check_literals;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::statement::statements::{CreateTarget, DropStatement, ExistingObjectRule, ObjectKind, TableDeclaration};
+use sheaf_sql_syntax::statement::catalog::{CreateTarget, DropStatement, ExistingObjectRule, ObjectKind, TableDeclaration};
+use sheaf_sql_syntax::tree::SqlFragment;
 use sheaf_table_spec::{SchemaMode, SqlDialect, TableFormat, TableSpec, WriteMode};
 
 use super::runner::{StatementOutcome, StatementRunner};
@@ -224,8 +225,8 @@ async fn plan_table(
         .collect();
     let query = match &declared.query {
         Some(query) => {
-            check_literals(query, /* has_decimal_column */ true, JOB_PATH)?;
-            with_exact_decimals(query)
+            check_literals(&query.tree, runner.dialect, /* has_decimal_column */ true, JOB_PATH)?;
+            query.sql.clone().with_exact_decimals()
         }
         None if !items.is_empty() => SqlQuery::new(runner.dialect, format!("SELECT {}", items.join(", "))),
         None if declared.location.is_some() => return Ok(table),
@@ -321,9 +322,11 @@ fn build_creation_job(
     is_in_place: bool,
 ) -> Result<Job, JobError> {
     check_writable(table.format)?;
-    let mut job = runner.build_job(
-        &declared.query.as_ref().map(with_exact_decimals).unwrap_or_else(|| SqlQuery::plain(select_no_rows(&table.columns))),
-    );
+    let mut job = runner.build_job(&match &declared.query {
+        Some(query) => query.sql.clone().with_exact_decimals(),
+        None => SqlQuery::plain(select_no_rows(&table.columns)),
+    });
+    job.write.ordered = declared.query.as_ref().is_some_and(SqlFragment::is_ordered);
     job.write.format = Some(table.format);
     job.write.partition_by.clone_from(&table.partition_by);
     job.write.mode = WriteMode::Overwrite;

@@ -6,11 +6,13 @@ use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::catalog::TABLE_SCHEME;
 use sheaf_sql_planner::frontend::spark::describe_type;
-use sheaf_sql_planner::parser::number_literals::{check_literals, has_decimal, with_exact_decimals};
-use sheaf_sql_planner::store_assignment::{assign_sql, assignment_hint, can_assign, cast_sql};
+use sheaf_sql_planner::number_literals::{check_literals, has_decimal};
+use sheaf_sql_planner::store_assignment::{assign_sql, can_assign, cast_sql};
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::statement::references::is_same_name;
-use sheaf_sql_syntax::statement::statements::InsertStatement;
+use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::references::is_same_name;
+use sheaf_sql_syntax::statement::catalog::InsertStatement;
+use sheaf_sql_syntax::tree::{SqlFragment, replace_spans};
 use sheaf_table_spec::{SchemaMode, SqlDialect, TableSpec, WriteMode};
 
 use super::inserted_rows::{convert_values, name_repeated_items};
@@ -30,7 +32,9 @@ pub(super) async fn insert(
     insertion: &InsertStatement,
 ) -> Result<StatementOutcome, ExecutionError> {
     let dialect = runner.dialect;
-    let strict = assignment_hint(&runner.session_hint);
+    let session = &runner.request.session;
+    // Conversions fail even with ANSI mode off.
+    let strict = session.with_ansi();
     let (location, table) = Box::pin(find_target(runner, &insertion.table)).await?;
     check_writable(table.format)?;
     let evolves_schema = insertion.evolves_schema || (runner.settings.schema_evolution && table.has_log());
@@ -42,17 +46,19 @@ pub(super) async fn insert(
             return Err(statement_error(message, "use INSERT OVERWRITE").into());
         }
         None => runner.build_job(&SqlQuery::plain(select_no_rows(&table.columns))),
-        Some(query) => {
-            let query = adapt_query(&table, insertion, &constants, query)?;
+        Some(written) => {
+            let query = adapt_query(&table, insertion, &constants, written)?;
             let rows = runner.describe(&query).await?;
             let items = convert_columns(&table, insertion, &constants, &rows, dialect)?;
             // A query that needs no conversion keeps its order. Its partition columns can be anywhere.
             let last_columns: &[String] = if table.has_log() { &[] } else { &table.partition_by };
             if items.iter().cloned().eq(list_columns(&rows, last_columns).iter().map(|column| dialect.quote(&column.name))) {
-                runner.build_job(&query)
+                let mut job = runner.build_job(&query);
+                job.write.ordered = written.is_ordered();
+                job
             } else {
-                let mut job =
-                    runner.build_job(&SqlQuery::new(dialect, format!("{strict}SELECT {} FROM {SOURCE_VIEW}", items.join(", "))));
+                let converted = SqlQuery::new(dialect, format!("SELECT {} FROM {SOURCE_VIEW}", items.join(", ")));
+                let mut job = runner.build_job(&converted.with_session(&strict));
                 job.tables.push(TableSpec::view(SOURCE_VIEW, query.encode()));
                 job
             }
@@ -71,13 +77,14 @@ pub(super) async fn insert(
     if insertion.overwrites && is_dynamic && constants.len() < table.partition_by.len() {
         job.write.mode = WriteMode::OverwritePartitions;
     } else if insertion.overwrites {
-        let equalities = constants
-            .iter()
-            .map(|(index, value)| format!("{strict}{} IS NOT DISTINCT FROM {value}", dialect.quote(&table.columns[*index].name)));
-        let conditions: Vec<String> = equalities.chain(insertion.replace_where.clone()).map(|sql| format!("({sql})")).collect();
+        let equalities = constants.iter().map(|(index, value)| {
+            strict.enclose(&format!("{} IS NOT DISTINCT FROM {value}", dialect.quote(&table.columns[*index].name)))
+        });
+        let stated = insertion.replace_where.as_ref().map(|condition| format!("({})", condition.text()));
+        let conditions: Vec<String> = equalities.chain(stated).collect();
         job.write.mode = WriteMode::Overwrite;
-        job.write.options.replace_where = (!conditions.is_empty())
-            .then(|| SqlQuery::new(dialect, conditions.join(" AND ")).enclose(&runner.session_hint, "").encode());
+        job.write.options.replace_where =
+            (!conditions.is_empty()).then(|| SqlQuery::new(dialect, conditions.join(" AND ")).with_session(session).encode());
     }
     let description = format!("{} {} at {location}", if insertion.overwrites { "OVERWRITE" } else { "APPEND" }, insertion.table);
     let is_unlisted = !location.starts_with(TABLE_SCHEME);
@@ -159,7 +166,7 @@ fn adapt_query(
     table: &CatalogTable,
     insertion: &InsertStatement,
     constants: &[(usize, String)],
-    query: &SqlQuery,
+    query: &SqlFragment,
 ) -> Result<SqlQuery, JobError> {
     let mut targets = Vec::new();
     for name in list_targets(table, insertion, constants) {
@@ -169,14 +176,24 @@ fn adapt_query(
             _ => DataType::Null,
         });
     }
-    let adapted = if insertion.by_name { query.clone() } else { convert_values(&name_repeated_items(query), &targets) };
+    let edits =
+        if insertion.by_name { Vec::new() } else { [name_repeated_items(query), convert_values(query, &targets)].concat() };
 
+    // The literals that have been given a type need no check.
+    let dialect = query.sql.dialect();
     let has_decimal_column = table.columns.iter().any(|column| has_decimal(&column_type(column)));
-    check_literals(&adapted, has_decimal_column, JOB_PATH)?;
-    if let Some(condition) = &insertion.replace_where {
-        check_literals(&query.with_text(condition.clone()), has_decimal_column, JOB_PATH)?;
+    let is_unchanged = edits.is_empty();
+    let adapted = replace_spans(&query.sql, edits);
+    if is_unchanged {
+        check_literals(&query.tree, dialect, has_decimal_column, JOB_PATH)?;
+    } else {
+        let tree = Statement::parse(&adapted).map_err(|error| error.into_job_error(JOB_PATH))?.tree;
+        check_literals(&tree, dialect, has_decimal_column, JOB_PATH)?;
     }
-    Ok(with_exact_decimals(&adapted))
+    if let Some(condition) = &insertion.replace_where {
+        check_literals(&condition.tree, dialect, has_decimal_column, JOB_PATH)?;
+    }
+    Ok(adapted.with_exact_decimals())
 }
 
 /// Returns the names of the columns that rows fill by position.

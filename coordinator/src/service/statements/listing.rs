@@ -9,7 +9,7 @@ use sheaf_data_formats::lake::iceberg::list_catalog_tables;
 use sheaf_errors::ExecutionError;
 use sheaf_sql_planner::frontend::spark::describe_type;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::statement::statements::{ObjectKind, ShowStatement};
+use sheaf_sql_syntax::statement::catalog::{ObjectKind, ShowStatement};
 use sheaf_table_spec::{quote_identifier, quote_literal};
 
 use super::maintenance::{list_expired_files, locate_table};
@@ -204,7 +204,7 @@ async fn describe_table(runner: &StatementRunner<'_>, name: &str, is_extended: b
         let properties = PROPERTIES.into_iter().zip(list_properties(runner, &name, object));
         rows.extend(properties.filter_map(|(key, value)| Some(to_row(&[key, value?.as_str(), ""]))));
         if let CatalogObject::View { sql, .. } = object {
-            rows.push(to_row(&["View Text", SqlQuery::decode(sql).text(), ""]));
+            rows.push(to_row(&["View Text", &SqlQuery::decode(sql).as_written(), ""]));
         }
     }
     Ok(rows)

@@ -10,7 +10,7 @@ use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;
 use sheaf_sql_spec::table_change::not_delta_error;
-use sheaf_sql_syntax::statement::statements::TableMaintenance;
+use sheaf_sql_syntax::statement::catalog::TableMaintenance;
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::table_version::{VersionSelector, parse_as_of};
 

@@ -15,7 +15,8 @@ use sheaf_job_spec::catalog::CatalogSettings;
 use sheaf_model_score::sql_models::pin_job_models;
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::SqlTokens;
+use sheaf_sql_spec::spark_settings::SessionHints;
+use sheaf_sql_syntax::Statement;
 use sheaf_table_spec::{JobParam, SqlDialect, UUID_SEED, WriteMode};
 use tonic::Status;
 
@@ -32,6 +33,9 @@ use crate::tenancy;
 pub struct StatementRequest {
     /// The session's tables, parameters, functions and settings, with the statement as `prepare`.
     pub job: Job,
+    pub dialect: SqlDialect,
+    /// The settings of Spark's session at the start of the statement.
+    pub session: SessionHints,
     pub now_ns: i64,
     pub user: String,
     pub namespace: String,
@@ -43,12 +47,23 @@ pub struct StatementRequest {
 impl StatementRequest {
     /// Scopes the client's key to the user and the statement, so that no other statement is taken for a repetition.
     /// The result is also the seed of `uuid()`, which therefore differs between statements, but not between their retries.
-    pub fn new(mut job: Job, now_ns: i64, user: &str, namespace: &str, key: &str) -> Result<Self, Status> {
+    pub fn new(mut job: Job, statement: &Statement, now_ns: i64, user: &str, namespace: &str, key: &str) -> Result<Self, Status> {
+        job.prepare = Some(statement.sql.encode());
         let identity = serde_json::to_vec(&(key, user, &job)).map_err(|error| Status::internal(error.to_string()))?;
         let key = format!("{:.32}", hash_bytes(&identity));
         job.params.insert(UUID_SEED.to_owned(), JobParam::Text(key.clone()));
         let options = SubmitOptions::new(format!("sql-{key}"), namespace.to_owned(), 0, None)?;
-        Ok(Self { job, now_ns, user: user.to_owned(), namespace: namespace.to_owned(), key, options, origin: None })
+        Ok(Self {
+            job,
+            dialect: statement.sql.dialect(),
+            session: statement.session.clone(),
+            now_ns,
+            user: user.to_owned(),
+            namespace: namespace.to_owned(),
+            key,
+            options,
+            origin: None,
+        })
     }
 }
 
@@ -70,8 +85,6 @@ pub(super) struct StatementRunner<'a> {
     pub context: &'a CoordinatorContext,
     pub request: &'a StatementRequest,
     pub dialect: SqlDialect,
-    /// The statement's `SESSION` hint, or empty.
-    pub session_hint: String,
     pub settings: CatalogSettings,
     pub warehouse: Warehouse,
     /// The catalog when the statement began.
@@ -80,12 +93,10 @@ pub(super) struct StatementRunner<'a> {
 
 impl<'a> StatementRunner<'a> {
     pub async fn open(context: &'a CoordinatorContext, request: &'a StatementRequest) -> Result<Self, ExecutionError> {
-        let sql = SqlQuery::decode(request.job.prepare.as_deref().unwrap_or_default());
-        let session_hint = SqlTokens::new(&sql).session_hint(0);
         let settings = request.job.catalog_settings();
         let warehouse = Warehouse::open(&context.execution.stores, &context.store_root, &settings)?;
         let state = warehouse.load().await?;
-        Ok(Self { context, request, dialect: sql.dialect(), session_hint, settings, warehouse, state })
+        Ok(Self { context, request, dialect: request.dialect, settings, warehouse, state })
     }
 
     pub fn qualify(&self, name: &str) -> String {
@@ -101,12 +112,9 @@ impl<'a> StatementRunner<'a> {
         SqlQuery::new(self.dialect, format!("SELECT * FROM {}", self.dialect.quote(name)))
     }
 
-    /// Returns a job that computes a query, and writes its rows in the order that it asks for.
+    /// Returns a job that computes a query, and appends its rows.
     pub fn build_job(&self, query: &SqlQuery) -> Job {
         let mut job = Job { prepare: Some(query.encode()), ..self.request.job.clone() };
-        let tokens = SqlTokens::new(query);
-        let top_level = std::iter::successors(Some(0), |index| Some(tokens.closer(*index).unwrap_or(*index) + 1));
-        job.write.ordered = top_level.take_while(|index| *index < tokens.count()).any(|index| tokens.matches(index, "order by"));
         job.write.mode = WriteMode::Append;
         job
     }
@@ -186,8 +194,8 @@ mod tests {
     #[test]
     fn only_the_same_statement_of_the_same_user_is_a_repetition() {
         let identify = |sql: &str, now_ns: i64, user: &str, key: &str| {
-            let job = Job { prepare: Some(sql.to_owned()), ..Job::named("sql") };
-            let request = StatementRequest::new(job, now_ns, user, "default", key).unwrap();
+            let statement = Statement::parse(&SqlQuery::plain(sql)).unwrap();
+            let request = StatementRequest::new(Job::named("sql"), &statement, now_ns, user, "default", key).unwrap();
             (request.key, request.job.params[UUID_SEED].clone())
         };
         let first = identify("DROP TABLE a", 1, "ada", "k");

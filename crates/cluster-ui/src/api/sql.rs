@@ -6,12 +6,12 @@ use arrow::compute::concat_batches;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sheaf_data_shards::query::wire::QueryResultDecoder;
-use sheaf_job_spec::sql_models::CreateModel;
 use sheaf_model_registry::job_history::abbreviate;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::{Statement, StatementKind};
 use sheaf_table_spec::TableSpec;
 
 use super::budget::limit_list;
@@ -37,7 +37,8 @@ pub struct SqlRequest {
 }
 
 pub async fn run(state: &UiState, backend: &DataBackend, namespace: &str, request: SqlRequest) -> ApiResult<Value> {
-    if !matches!(CreateModel::parse(&SqlQuery::decode(&request.sql), &BTreeMap::new()), Ok(None)) {
+    // The coordinator reports a syntax error.
+    if matches!(Statement::parse(&SqlQuery::decode(&request.sql)), Ok(Statement { kind: StatementKind::CreateModel(_), .. })) {
         return Err(ApiError::invalid("the web UI runs only queries; run CREATE MODEL with `sheaf sql`"));
     }
     let mut tables = Vec::new();

@@ -52,7 +52,7 @@ impl CustomMetricPlan {
                 let planned_term =
                     expression::plan(&expression::planning_session(), &path, sql, &columns, &job.params).map_err(add_hint)?;
                 if !planned_term.ty.is_numeric_feature() {
-                    let sql = SqlQuery::decode(sql).text().to_owned();
+                    let sql = SqlQuery::decode(sql).as_written();
                     return Err(JobError::at(
                         path,
                         format!("`{sql}` is {}, but a metric can only aggregate numbers", planned_term.ty.name()),

@@ -12,7 +12,7 @@ use sheaf_learn::metrics::formula::{FUNCTIONS, MetricFormula};
 use sheaf_sql_planner::frontend::{message, spark};
 use sheaf_sql_planner::predicate;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::default_dialect::nesting_limit::MAX_SQL_DEPTH;
+use sheaf_sql_syntax::MAX_SQL_DEPTH;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 const AGGREGATES: [&str; 6] = ["sum", "avg", "mean", "count", "min", "max"];
@@ -27,7 +27,7 @@ pub fn parse_formula(
     terms: &mut Vec<String>,
 ) -> Result<MetricFormula, JobError> {
     let formula = SqlQuery::decode(sql);
-    let quoted = formula.spark_text().map(|sql| spark::quote_metric_terms(sql, path)).transpose()?;
+    let quoted = (formula.dialect() == SqlDialect::Spark).then(|| spark::quote_metric_terms(&formula, path)).transpose()?;
     let sql = quoted.as_deref().unwrap_or(formula.text());
     predicate::check(sql, path).map_err(|error| error.hint("write one expression, as in `avg(abs(prediction - target))`"))?;
     let parser = DFParserBuilder::new(sql).with_recursion_limit(MAX_SQL_DEPTH).build();

@@ -26,7 +26,6 @@ use sheaf_sql_planner::frontend::spark::{self, BoundExpression};
 use sheaf_sql_planner::optimizer::conditional_calls::expand_conditional_calls;
 use sheaf_sql_planner::session::create_session;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::default_dialect::nesting_limit;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 use crate::features::FitError;
@@ -72,8 +71,7 @@ pub(crate) fn plan(
     let schema = schema_of(columns);
     let source = SqlQuery::decode(sql);
     let sql = source.text();
-    let BoundExpression { expr, params: used_params, named_columns: mut reads } =
-        bind(session, path, source.dialect(), sql, &schema, params)?;
+    let BoundExpression { expr, params: used_params, named_columns: mut reads } = bind(session, path, &source, &schema, params)?;
     expr.apply(|e| {
         if let Expr::Column(column) = e
             && !reads.contains(&column.name)
@@ -104,7 +102,7 @@ pub(crate) fn compile(
     let schema = schema_of(columns);
     let source = SqlQuery::decode(sql);
     let sql = source.text();
-    let expr = bind(session, path, source.dialect(), sql, &schema, params)?.expr;
+    let expr = bind(session, path, &source, &schema, params)?.expr;
     let physical = to_physical(session, expr, &schema).map_err(|e| planning_error(path, sql, &e, columns))?;
     Ok(CompiledExpression { text: sql.to_string(), schema, physical, ty })
 }
@@ -130,21 +128,20 @@ fn schema_of(columns: &[(String, FeatureType)]) -> SchemaRef {
 fn bind(
     session: &SessionContext,
     path: &str,
-    dialect: SqlDialect,
-    sql: &str,
+    source: &SqlQuery,
     schema: &SchemaRef,
     params: &BTreeMap<String, JobParam>,
 ) -> Result<BoundExpression, JobError> {
+    let sql = source.text();
     if sql.len() > MAX_EXPRESSION_BYTES {
         return Err(JobError::at(path, format!("expression of {} bytes is too long", sql.len())).hint("at most 64 KiB"));
     }
     let columns: Vec<(String, FeatureType)> =
         schema.fields().iter().filter_map(|f| Some((f.name().clone(), FeatureType::from_arrow(f.data_type())?))).collect();
     let df_schema = DFSchema::try_from(Arc::clone(schema)).map_err(|e| planning_error(path, sql, &e, &columns))?;
-    let bound = match dialect {
-        SqlDialect::Spark => spark::bind_expression(session, sql, &df_schema, params, path)?,
+    let bound = match source.dialect() {
+        SqlDialect::Spark => spark::bind_expression(session, source, &df_schema, params, path)?,
         SqlDialect::Sheaf => {
-            nesting_limit::check(sql, path)?;
             let expr = plan_expression(session, sql, &df_schema).map_err(|e| planning_error(path, sql, &e, &columns))?;
             let (expr, params) = substitute_params(expr, path, sql, params, &columns)?;
             BoundExpression { expr, params, named_columns: Vec::new() }

@@ -6,11 +6,12 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use sheaf_data_formats::types;
 use sheaf_errors::JobError;
 use sheaf_errors::suggest::{closest_name, suggest_name};
-use sheaf_sql_planner::parser::number_literals::{check_literals, has_decimal, type_literal};
-use sheaf_sql_planner::store_assignment::{assign_sql, assignment_hint, can_assign, cast_sql};
-use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::SqlTokens;
-use sheaf_sql_syntax::table_change::{ChangeAction, ChangeClause};
+use sheaf_sql_planner::number_literals::{check_literals, has_decimal, type_literal};
+use sheaf_sql_planner::store_assignment::{assign_sql, can_assign, cast_sql};
+use sheaf_sql_spec::spark_settings::SessionHints;
+use sheaf_sql_syntax::spark::is_listed;
+use sheaf_sql_syntax::statement::table_change::{ChangeAction, ChangeClause};
+use sheaf_sql_syntax::tree::{NodeKind, SqlFragment, SyntaxNode};
 use sheaf_table_spec::{SqlDialect, quote_identifier, quote_literal};
 
 /// A clause whose columns are resolved.
@@ -40,7 +41,7 @@ impl ColumnAssignment {
         from: &DataType,
         columns: &Fields,
         dialect: SqlDialect,
-        session_hint: &str,
+        session: &SessionHints,
         evolves_schema: bool,
     ) -> Result<(), JobError> {
         let mut to = DataType::Struct(columns.clone());
@@ -50,7 +51,7 @@ impl ColumnAssignment {
             }
         }
         // Nested values are cast without the session's time zone.
-        let lacks_zone = to.is_nested() && session_hint.contains("time_zone") && !session_hint.contains("'UTC'");
+        let lacks_zone = to.is_nested() && session.settings().local_zone().is_some();
         let is_instant = |side: &DataType| matches!(side, DataType::Timestamp(_, Some(_)));
         let accepts_leaf = |from: &DataType, to: &DataType| {
             can_assign(from, to, dialect) && (!lacks_zone || from.is_null() || is_instant(from) == is_instant(to))
@@ -62,8 +63,9 @@ impl ColumnAssignment {
         }
         // The dialects differ in how they round, and in the text of numbers and times. Nested types are cast later, by name.
         if *from != to && !to.is_nested() {
-            let converted = assign_sql(&format!("({session_hint}{})", self.value), from, &to, dialect);
-            self.value = format!("({}{converted})", assignment_hint(session_hint));
+            // The conversion fails even with ANSI mode off.
+            let converted = assign_sql(&session.enclose(&self.value), from, &to, dialect);
+            self.value = session.with_ansi().enclose(&converted);
             self.copied_type = None;
         }
         Ok(())
@@ -89,6 +91,13 @@ fn can_assign_by_name(
     }
 }
 
+/// The origin of the value that a clause assigns.
+enum NewValue<'a> {
+    /// A column of the source.
+    Copied(&'a FieldRef),
+    Computed(&'a SqlFragment),
+}
+
 /// The columns to which a statement's clauses refer.
 pub(super) struct ClauseResolver<'a> {
     pub(super) table: &'a Fields,
@@ -104,17 +113,18 @@ impl ClauseResolver<'_> {
         let mut resolved = Vec::new();
         for clause in clauses {
             if let Some(condition) = &clause.condition {
-                check_row_wise(condition, self.dialect)?;
-                self.check_literals(condition)?;
+                check_row_wise(condition)?;
+                self.check_literals(&condition.tree)?;
             }
             let mut assignments: Vec<ColumnAssignment> = Vec::new();
             for (mut path, value) in self.list_values(&clause.action)? {
-                check_row_wise(&value, self.dialect)?;
-                let copied = find_field(self.source, &path[0]).filter(|_| clause.action == ChangeAction::CopySource);
-                let copied_type = copied.map(|field| field.data_type().clone());
                 let column_type = self.resolve_path(&mut path)?;
-                let value = type_literal(&value, &column_type).filter(|_| self.dialect == SqlDialect::Sheaf).unwrap_or(value);
-                self.check_literals(&value)?;
+                let (value, copied_type) = match value {
+                    NewValue::Copied(field) => {
+                        (format!("{}.{}", self.source_alias, self.dialect.quote(field.name())), Some(field.data_type().clone()))
+                    }
+                    NewValue::Computed(expression) => (self.check_value(expression, &column_type)?, None),
+                };
                 if assignments.iter().any(|other| other.path.starts_with(&path) || path.starts_with(&other.path)) {
                     let message = format!("column `{}` is assigned twice", path.join("."));
                     return Err(JobError::at("prepare", message).hint("remove one of the assignments"));
@@ -123,8 +133,8 @@ impl ClauseResolver<'_> {
                 assignments.push(ColumnAssignment { path, value, name, copied_type });
             }
             resolved.push(ResolvedClause {
-                condition: clause.condition.clone(),
-                is_delete: clause.action == ChangeAction::Delete,
+                condition: clause.condition.as_ref().map(|condition| condition.text().to_owned()),
+                is_delete: matches!(clause.action, ChangeAction::Delete),
                 assignments,
             });
         }
@@ -150,16 +160,24 @@ impl ClauseResolver<'_> {
     }
 
     /// Rejects the numbers in a part of the statement that would be rounded before they meet a decimal.
-    pub(super) fn check_literals(&self, sql: &str) -> Result<(), JobError> {
+    pub(super) fn check_literals(&self, tree: &SyntaxNode) -> Result<(), JobError> {
         let has_decimal_column = self.table.iter().chain(self.source.iter()).any(|column| has_decimal(column.data_type()));
-        check_literals(&SqlQuery::new(self.dialect, sql), has_decimal_column, "prepare")
+        check_literals(tree, self.dialect, has_decimal_column, "prepare")
     }
 
-    fn list_values(&self, action: &ChangeAction) -> Result<Vec<(Vec<String>, String)>, JobError> {
+    /// Returns the SQL of the new value of a column of some type.
+    fn check_value(&self, value: &SqlFragment, column_type: &DataType) -> Result<String, JobError> {
+        if let Some(literal) = type_literal(value.text(), column_type).filter(|_| self.dialect == SqlDialect::Sheaf) {
+            return Ok(literal);
+        }
+        check_row_wise(value)?;
+        self.check_literals(&value.tree)?;
+        Ok(value.text().to_owned())
+    }
+
+    fn list_values<'v>(&'v self, action: &'v ChangeAction) -> Result<Vec<(Vec<String>, NewValue<'v>)>, JobError> {
         let copy = |column: &FieldRef| match find_field(self.source, column.name()) {
-            Some(field) => {
-                Ok((vec![column.name().clone()], format!("{}.{}", self.source_alias, self.dialect.quote(field.name()))))
-            }
+            Some(field) => Ok((vec![column.name().clone()], NewValue::Copied(field))),
             None => Err(JobError::at("prepare", format!("the source has no column `{}`, which `*` needs", column.name()))
                 .hint("list the columns, or write MERGE WITH SCHEMA EVOLUTION")),
         };
@@ -167,10 +185,15 @@ impl ClauseResolver<'_> {
             ChangeAction::Delete => Ok(Vec::new()),
             ChangeAction::CopySource if self.evolves_schema => self.source.iter().map(copy).collect(),
             ChangeAction::CopySource => self.table.iter().map(copy).collect(),
-            ChangeAction::Assign(values) => Ok(values.clone()),
-            ChangeAction::AssignByPosition(values) if values.len() == self.table.len() => {
-                Ok(self.table.iter().map(|column| vec![column.name().clone()]).zip(values.clone()).collect())
+            ChangeAction::Assign(values) => {
+                Ok(values.iter().map(|(path, value)| (path.clone(), NewValue::Computed(value))).collect())
             }
+            ChangeAction::AssignByPosition(values) if values.len() == self.table.len() => Ok(self
+                .table
+                .iter()
+                .map(|column| vec![column.name().clone()])
+                .zip(values.iter().map(NewValue::Computed))
+                .collect()),
             ChangeAction::AssignByPosition(values) => {
                 let message = format!("INSERT has {} values, but the table has {} columns", values.len(), self.table.len());
                 Err(JobError::at("prepare", message).hint("list the columns: INSERT (a, b) VALUES (…)"))
@@ -207,32 +230,16 @@ impl ClauseResolver<'_> {
     }
 }
 
-/// Rejects joins, windows and common aggregates, which would see only some rows, and `unnest`, which would repeat rows.
-/// Subqueries may have them all.
-fn check_row_wise(expression: &str, dialect: SqlDialect) -> Result<(), JobError> {
-    let sql = SqlQuery::new(dialect, expression);
-    let tokens = SqlTokens::new(&sql);
-    let top_level = std::iter::successors(Some(0), |index| Some(tokens.closer(*index).unwrap_or(*index) + 1));
-    let starts_join = |index: usize| {
-        index > 0 && tokens.matches(index, "from") && !["distinct", "."].iter().any(|word| tokens.matches(index - 1, word))
+/// Rejects windows and common aggregates, which would see only some rows, and `unnest`, which would repeat rows. Subqueries may
+/// have them all.
+fn check_row_wise(expression: &SqlFragment) -> Result<(), JobError> {
+    let sees_other_rows = |node: &SyntaxNode| match node.kind {
+        NodeKind::Call => is_listed("unnest count sum avg min max", node.name()),
+        other => other == NodeKind::Window,
     };
-    if top_level.take_while(|index| *index < tokens.count()).any(starts_join) {
-        return Err(JobError::at("prepare", "UPDATE with FROM is not supported").hint("to join another table, use MERGE"));
-    }
-
-    let mut index = 0;
-    while index < tokens.count() {
-        if ["( select", "( with", "( from"].iter().any(|words| tokens.matches(index, words)) {
-            index = tokens.closer(index).unwrap_or(index);
-        } else if ["over (", "unnest (", "count (", "sum (", "avg (", "min (", "max ("]
-            .iter()
-            .any(|words| tokens.matches(index, words))
-        {
-            let error =
-                JobError::at("prepare", format!("`{expression:.80}` cannot use a window function, an aggregate or `unnest`"));
-            return Err(error.hint("compute it in the source of a MERGE"));
-        }
-        index += 1;
+    if expression.tree.walk(|node| node.kind != NodeKind::Query).any(sees_other_rows) {
+        let message = format!("`{:.80}` cannot use a window function, an aggregate or `unnest`", expression.text());
+        return Err(JobError::at("prepare", message).hint("compute it in the source of a MERGE"));
     }
     Ok(())
 }

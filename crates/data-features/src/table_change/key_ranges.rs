@@ -12,8 +12,6 @@ use datafusion::common::{Column, DataFusionError, ScalarValue};
 use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_data_formats::lake::snapshot::TableSnapshot;
 use sheaf_data_formats::types;
-use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::table_change::list_join_keys;
 
 use super::assignments::find_field;
 use super::queries::{GeneratedQuery, ResolvedChange};
@@ -38,9 +36,9 @@ pub(super) struct JoinKey {
 pub(super) fn find_keys(change: &ResolvedChange, source_columns: &Fields) -> Vec<JoinKey> {
     let ResolvedChange { statement, dialect, old_columns, .. } = change;
     let Some(source) = statement.source.as_ref().filter(|_| statement.target_only.is_empty()) else { return Vec::new() };
-    let resolve = |[left, right]: [String; 2]| {
-        let left = find_field(old_columns, &left)?;
-        let right = find_field(source_columns, &right)?;
+    let resolve = |[left, right]: [&str; 2]| {
+        let left = find_field(old_columns, left)?;
+        let right = find_field(source_columns, right)?;
         let data_type = match (left.data_type(), types::source_type(right.data_type())?) {
             (left, right) if left.is_integer() && right.is_integer() => DataType::Decimal128(20, 0),
             (left @ (DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..) | DataType::Decimal128(..)), right)
@@ -56,8 +54,7 @@ pub(super) fn find_keys(change: &ResolvedChange, source_columns: &Fields) -> Vec
             data_type,
         })
     };
-    let condition = SqlQuery::new(*dialect, change.condition());
-    list_join_keys(&condition, &statement.alias, &source.alias).into_iter().filter_map(resolve).collect()
+    statement.list_join_keys().into_iter().filter_map(resolve).collect()
 }
 
 /// Returns the query with a row for each range, which has the minimum and the maximum of each key.

@@ -38,9 +38,10 @@ use sheaf_sql_planner::frontend::select_all_sql;
 use sheaf_sql_planner::open_table::count_rows;
 use sheaf_sql_planner::open_table::partition_filter::PartitionSelection;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::SqlTokens;
 use sheaf_sql_spec::table_change::{ChangeOperation, find_table, not_delta_error};
-use sheaf_sql_syntax::table_change::{TableChange, may_read_table};
+use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::references::{find_references, list_references};
+use sheaf_sql_syntax::statement::table_change::TableChange;
 use sheaf_table_spec::{FileSelection, TableSpec};
 
 use self::assignments::{ClauseResolver, add_fields};
@@ -74,8 +75,8 @@ impl ChangePlanner {
     pub fn open<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> BoxFuture<'a, Result<Box<Self>, DataError>> {
         Box::pin(async move {
             let sql = SqlQuery::decode(job.prepare.as_deref().unwrap_or_default());
-            let mut statement =
-                TableChange::parse(&sql, "prepare")?.ok_or_else(|| DataError::internal("prepare", "not a table change"))?;
+            let parsed = Statement::parse(&sql).map_err(|error| sql.locate_error(error, "prepare"))?;
+            let mut statement = parsed.as_change().ok_or_else(|| DataError::internal("prepare", "not a table change"))?.clone();
             // The session can turn it on too.
             statement.evolves_schema |= job.write.options.schema_mode.is_some();
             if statement.source.as_ref().is_some_and(|source| source.relation == replace_where::CHECKED_ROWS) {
@@ -89,13 +90,13 @@ impl ChangePlanner {
             let columns = convert_columns(layout.arrow_schema()?.fields())?;
 
             let mut job = job.clone();
-            let is_in_view =
-                job.tables.iter().flat_map(|table| &table.sql).any(|sql| may_read_table(&SqlQuery::decode(sql), &target.name));
-            job.tables.retain(|table| table.name != target.name || statement.rereads_table || is_in_view);
+            let views = job.tables.iter().flat_map(|table| &table.sql).flat_map(|view| find_references(&SqlQuery::decode(view)));
+            let is_read = views.chain(list_references(&parsed.tree, sql.dialect())).any(|table| table.may_read(&target.name));
+            job.tables.retain(|table| table.name != target.name || is_read);
             let change = ResolvedChange {
                 statement,
                 dialect: sql.dialect(),
-                session_hint: SqlTokens::new(&sql).session_hint(0),
+                session: parsed.session,
                 target,
                 old_columns: columns.clone(),
                 columns,
@@ -181,8 +182,9 @@ impl ChangePlanner {
             dialect: *dialect,
             evolves_schema: statement.evolves_schema || is_overwrite,
         };
-        for sql in statement.condition.iter().chain(statement.source.as_ref().map(|source| &source.relation)) {
-            resolver.check_literals(sql)?;
+        let parts = statement.with_clause.iter().chain(&statement.condition).map(|part| &part.tree);
+        for tree in parts.chain(statement.source.as_ref().map(|source| &source.tree)) {
+            resolver.check_literals(tree)?;
         }
         if statement.source.is_some() && rewrites_files(statement) {
             groups.push((ClauseGroup::Matched, resolver.resolve(&statement.matched)?));
@@ -229,7 +231,7 @@ impl ChangePlanner {
     /// Converts the assigned values, and adds the columns and struct fields that only they have.
     async fn convert_values(&mut self) -> Result<(), DataError> {
         let value_types = self.infer_value_types().await?;
-        let ResolvedChange { statement, dialect, session_hint, old_columns, columns, groups, .. } = &mut self.change;
+        let ResolvedChange { statement, dialect, session, old_columns, columns, groups, .. } = &mut self.change;
         let assignments = groups.iter_mut().flat_map(|(_, clauses)| clauses).flat_map(|clause| &mut clause.assignments);
         for (assignment, data_type) in assignments.zip(&value_types) {
             *columns = add_fields(columns, &assignment.path, data_type);
@@ -241,7 +243,7 @@ impl ChangePlanner {
                     .hint("rename or drop it, or write MERGE WITH SCHEMA EVOLUTION")
                     .into());
             }
-            assignment.convert(data_type, columns, *dialect, session_hint, statement.evolves_schema)?;
+            assignment.convert(data_type, columns, *dialect, session, statement.evolves_schema)?;
         }
         *columns = convert_columns(columns)?;
         Ok(())
@@ -344,10 +346,9 @@ impl ChangePlanner {
 
     /// Returns the files that `OPTIMIZE` rewrites.
     pub async fn plan_compaction(&self) -> Result<AffectedFiles, DataError> {
-        let ResolvedChange { statement, dialect, session_hint, target, .. } = &self.change;
+        let ResolvedChange { dialect, session, target, .. } = &self.change;
         let stores = &self.execution.stores;
-        let condition = SqlQuery::new(*dialect, statement.condition.as_deref().unwrap_or("true"));
-        let condition = PartitionSelection::Satisfying(condition.enclose(session_hint, ""));
+        let condition = PartitionSelection::Satisfying(SqlQuery::new(*dialect, self.change.condition()).with_session(session));
         let filter = WritingJob { job: &self.job, stores, now_ns: self.now_ns }.create_filter(&target.name, condition);
         let changed = write::plan_compaction(stores, &stores.canonical(&target.path)?, pinned_version(target), filter).await?;
         Ok(AffectedFiles { changed, ..AffectedFiles::default() })
@@ -391,8 +392,8 @@ impl ChangePlanner {
         let read = reader.describe_read(reader.list_tables_at(&target.path));
         let read = read.ok_or_else(|| DataError::internal(&target.path, "the version of the changed table was not pinned"))?;
         let condition = match (statement.operation, statement.target_only.first()) {
-            (ChangeOperation::Replace, Some(deletion)) => deletion.condition.as_ref().map(|sql| sql.replace("\n)", ")")),
-            _ => statement.condition.clone(),
+            (ChangeOperation::Replace, Some(deletion)) => deletion.condition.as_ref().map(|sql| sql.text().replace("\n)", ")")),
+            _ => statement.condition.as_ref().map(|sql| sql.text().to_owned()),
         };
         let rewrite = FileRewrite { operation: statement.operation, condition, removed: changed, counts };
         Ok(WriteScope { read: Some(read), rewrite: Some(Box::new(rewrite)), ..WriteScope::default() })

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use arrow::datatypes::{FieldRef, Fields};
 use sheaf_data_formats::table::row_position::first_position;
-use sheaf_sql_planner::parser::number_literals::with_exact_decimals;
 use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::spark_settings::SessionHints;
 use sheaf_sql_spec::table_change::ChangeCounts;
-use sheaf_sql_syntax::table_change::{MergeSource, TableChange};
+use sheaf_sql_syntax::statement::table_change::{MergeSource, TableChange};
+use sheaf_sql_syntax::tree::SqlFragment;
 use sheaf_table_spec::{FileSelection, SqlDialect, TableSpec, quote_identifier};
 
 use super::assignments::{ColumnAssignment, ResolvedClause, assign, cast};
@@ -74,8 +75,7 @@ impl ClauseGroup {
 pub(super) struct ResolvedChange {
     pub(super) statement: TableChange,
     pub(super) dialect: SqlDialect,
-    /// The statement's `SESSION` hint, or empty.
-    pub(super) session_hint: String,
+    pub(super) session: SessionHints,
     pub(super) target: TableSpec,
     /// The columns before the statement.
     pub(super) old_columns: Fields,
@@ -93,8 +93,11 @@ impl ResolvedChange {
         TableSpec { name: name.to_owned(), file_selection, row_position: None, ..self.target.clone() }
     }
 
+    /// Returns a view with the settings and the CTEs of the statement.
     pub(super) fn create_view(&self, name: &str, sql: String) -> TableSpec {
-        TableSpec::view(name, with_exact_decimals(&SqlQuery::new(self.dialect, sql).enclose(&self.session_hint, "")).encode())
+        let ctes = self.statement.with_clause.as_ref().map(|clause| format!("{} ", clause.text())).unwrap_or_default();
+        let query = SqlQuery::new(self.dialect, ctes + &sql).with_session(&self.session).with_exact_decimals();
+        TableSpec::view(name, query.encode())
     }
 
     fn clauses(&self, group: ClauseGroup) -> &[ResolvedClause] {
@@ -102,7 +105,7 @@ impl ResolvedChange {
     }
 
     pub(super) fn condition(&self) -> &str {
-        self.statement.condition.as_deref().unwrap_or("true")
+        self.statement.condition.as_ref().map_or("true", SqlFragment::text)
     }
 
     /// Returns the FROM clause that joins some files of the target with the source, if there is one.

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::JobError;
-use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
-use sheaf_table_spec::{JobParam, TableSpec};
+use sheaf_sql_spec::scanner::{list_foreign_parameters, split_statements};
+use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
 
 /// The rows to select from a database.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -43,29 +42,23 @@ impl DatabaseQuery {
             _ => return Err(JobError::at(job_path, "`connection` requires exactly one of `table` and `query`")),
         };
 
-        let query = SqlQuery::plain(text.as_str());
-        let tokens = SqlTokens::new(&query);
-        let token_count = (0..tokens.count()).rfind(|index| !tokens.matches(*index, ";")).map_or(0, |last| last + 1);
-        let now = JobParam::Timestamp(chrono::DateTime::from_timestamp_nanos(now_ns).to_rfc3339());
         let invalid = |message: String| JobError::at(format!("{job_path}.query"), message);
+        let end = match split_statements(text, SqlDialect::Sheaf).as_slice() {
+            [] => 0,
+            [statement] => statement.end,
+            _ => return Err(invalid("the query has more than one statement".to_owned()).hint("write one SELECT")),
+        };
+
+        let now = JobParam::Timestamp(chrono::DateTime::from_timestamp_nanos(now_ns).to_rfc3339());
         let mut parts = Vec::new();
         let mut start = 0;
-        for index in 0..token_count {
-            if tokens.matches(index, ";") {
-                return Err(invalid("the query has more than one statement".to_owned()).hint("write one SELECT"));
-            }
-            // A name such as `v$session` has no parameter.
-            let continues_name =
-                text[..tokens.bytes(index..index + 1).start].ends_with(|c: char| c.is_alphanumeric() || c == '_');
-            if tokens.kind(index) == Some(TokenKind::Parameter) && !continues_name {
-                let name = tokens.value(index);
-                let value = params.get(&name).or((name == "now").then_some(&now));
-                let value = value.ok_or_else(|| invalid(format!("`${name}` is not a declared parameter")))?;
-                let bytes = tokens.bytes(index..index + 1);
-                parts.push((text[start..bytes.start].to_owned(), value.clone()));
-                start = bytes.end;
-            }
+        for parameter in list_foreign_parameters(text) {
+            let name = &parameter.text[1..];
+            let value = params.get(name).or((name == "now").then_some(&now));
+            let value = value.ok_or_else(|| invalid(format!("`${name}` is not a declared parameter")))?;
+            parts.push((text[start..parameter.span.start].to_owned(), value.clone()));
+            start = parameter.span.end;
         }
-        Ok(Self::Sql { parts, rest: text[start..tokens.bytes(0..token_count).end].to_owned() })
+        Ok(Self::Sql { parts, rest: text[start..end].to_owned() })
     }
 }

@@ -20,7 +20,6 @@ use sheaf_sql_operators::{rules, scan};
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::{self, SqlTable, bundles, result_order};
 use sheaf_sql_planner::open_table;
-use sheaf_sql_planner::parser::number_literals::EXACT_DECIMALS_HINT;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::sql_models::SqlModels;
 use sheaf_table_spec::JobParam;
@@ -94,16 +93,14 @@ impl DistributedQuery {
         let views = frontend::to_sql_views(views);
         let session = frontend::with_python_functions(session, &self.functions)?;
         let session = with_model_functions(&session, &self.sql_models, &execution.models)?;
-        let query =
-            frontend::plan(&session, &sql_tables, &views, &SqlQuery::decode(&self.text), &self.params, self.now_ns, &self.path)
-                .await?;
+        let sql = SqlQuery::decode(&self.text);
+        let query = frontend::plan(&session, &sql_tables, &views, &sql, &self.params, self.now_ns, &self.path).await?;
         let plan = if self.is_ordered {
             result_order::number_rows(&query.plan, &self.path)?
         } else {
             query.without_ordering(&self.path).plan
         };
-        let is_statement =
-            views.iter().map(|view| view.sql.text()).chain([self.text.as_str()]).any(|sql| sql.ends_with(EXACT_DECIMALS_HINT));
+        let is_statement = views.iter().map(|view| &view.sql).chain([&sql]).any(SqlQuery::has_exact_decimals);
         let plan = declare_coerced_types(plan, /* keeps_widths */ !is_statement)
             .map_err(|e| JobError::at(&self.path, frontend::message(&e)))?;
         let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;

@@ -23,8 +23,7 @@ use sheaf_sql_planner::open_table::{self, PruningQuery};
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::table_change::{find_table, not_delta_error};
 use sheaf_sql_spec::table_copies::is_version_of;
-use sheaf_sql_syntax::table_change::history_request;
-use sheaf_sql_syntax::time_travel;
+use sheaf_sql_syntax::{Statement, StatementKind, time_travel};
 use sheaf_table_spec::TableSpec;
 
 use super::{QueryRequest, to_data_error};
@@ -78,8 +77,8 @@ impl AdhocQueryPlan {
         path: &str,
     ) -> Result<Self, DataError> {
         let statement = SqlQuery::decode(&request.sql);
-        if let Some((name, limit)) = history_request(&statement) {
-            return Self::plan_history(session, execution, request, find_table(tables, &name, path)?, limit, path).await;
+        if let Ok(Statement { kind: StatementKind::History { table, limit }, .. }) = Statement::parse(&statement) {
+            return Self::plan_history(session, execution, request, find_table(tables, &table, path)?, limit, path).await;
         }
         let views: Vec<_> = tables.iter().filter_map(to_sql_view).collect();
         let (mentioned_tables, other_tables): (Vec<&TableSpec>, _) =

@@ -239,7 +239,7 @@ impl CheckPlanner<'_> {
         match self.sql.plan(&self.path, text, &self.schema.inputs(), self.params) {
             Ok(planned) if planned.ty == FeatureType::Bool => {}
             Ok(planned) => {
-                let text = SqlQuery::decode(text).text().to_owned();
+                let text = SqlQuery::decode(text).as_written();
                 let message = format!("`{text}` has type {}, but a boolean condition is required", planned.ty.name());
                 self.error(message, "write a comparison, for example amount > 0");
             }

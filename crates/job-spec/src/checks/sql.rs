@@ -72,7 +72,7 @@ impl CheckArguments for SqlCheckArgs {
             planner.validate_predicate(&text);
             let predicate = SqlQuery::decode(&text);
             let condition = RowPredicate::Sql(predicate.enclose("NOT (", ")").encode());
-            let text = predicate.text().to_owned();
+            let text = predicate.as_written();
             return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), condition)]), move |counts| {
                 let violations = counts.violations.iter().sum();
                 CheckVerdict { violations, message: format!("`{text}` is false in {violations} of {} rows", counts.rows) }

@@ -336,6 +336,19 @@ impl<'s> JobFileReader<'s> {
 
     /// Reads SQL without substituting parameters, and checks that each `$name` is declared.
     pub fn sql(&mut self, node: &YamlNode, path: &str) -> Option<String> {
+        let sql = SqlQuery::from_input(self.sql_text(node, path)?, self.dialect);
+        self.report_placeholders(node, path, self.params.placeholder_errors(&sql));
+        Some(sql.encode())
+    }
+
+    /// Reads the query of a database, to which the job's dialect does not apply.
+    pub fn foreign_sql(&mut self, node: &YamlNode, path: &str) -> Option<String> {
+        let sql = self.sql_text(node, path)?;
+        self.report_placeholders(node, path, self.params.foreign_placeholder_errors(sql));
+        Some(sql.to_owned())
+    }
+
+    fn sql_text<'n>(&mut self, node: &'n YamlNode, path: &str) -> Option<&'n str> {
         let YamlValue::Scalar { text, style } = &node.value else {
             self.report_expected(node, path, "a SQL string");
             return None;
@@ -350,12 +363,14 @@ impl<'s> JobFileReader<'s> {
             self.report_expected(node, path, "a SQL string");
             return None;
         }
-        let sql = SqlQuery::from_input(text.trim(), self.dialect).encode();
-        for (name, message, hint) in self.params.placeholder_errors(&sql) {
+        Some(text.trim())
+    }
+
+    fn report_placeholders(&mut self, node: &YamlNode, path: &str, errors: Vec<(String, String, String)>) {
+        for (name, message, hint) in errors {
             let span = self.locate(node, &name).unwrap_or_else(|| self.span_of(path, node));
             self.error(span, path, message).set_hint(hint);
         }
-        Some(sql)
     }
 
     /// Finds the source location of a substring of a scalar.

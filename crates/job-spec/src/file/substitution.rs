@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::SqlTokens;
+use sheaf_sql_spec::scanner::list_foreign_parameters;
+use sheaf_sql_syntax::statement::parse_tree;
+use sheaf_sql_syntax::tree::NodeKind;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 use super::suggest::did_you_mean;
@@ -42,23 +44,30 @@ impl ParamScope {
     }
 
     /// Finds undeclared or malformed placeholders in SQL. Returns the text of each, with a message and a hint.
-    pub fn placeholder_errors(&self, sql: &str) -> Vec<(String, String, String)> {
+    pub fn placeholder_errors(&self, sql: &SqlQuery) -> Vec<(String, String, String)> {
+        let tree = parse_tree(sql);
+        let mut parameters: Vec<_> = tree.iter().flat_map(|tree| tree.find(NodeKind::Parameter)).collect();
+        parameters.sort_by_key(|parameter| parameter.span.start);
+
         let mut errors = Vec::new();
-        let query = SqlQuery::decode(sql);
-        let is_spark = query.dialect() == SqlDialect::Spark;
-        let names = if is_spark { SqlTokens::new(&query).list_parameters() } else { placeholders(sql) };
-        for name in names {
-            if let Some(identifier) = name.strip_prefix('{') {
-                let message = format!("`${{{identifier}}}` is not valid in SQL");
-                errors.push((
-                    format!("${{{identifier}"),
-                    message,
-                    format!("write `${identifier}` in SQL; the value is bound as a parameter, not substituted as text"),
-                ));
-            } else if let Some((message, hint)) = self.undeclared_error(&name) {
+        for parameter in parameters {
+            let name = parameter.name();
+            let text = parameter.text(sql.text());
+            if text.starts_with("${") && sql.dialect() == SqlDialect::Sheaf {
+                let hint = format!("write `${name}` in SQL; the value is bound as a parameter, not substituted as text");
+                errors.push((format!("${{{name}"), format!("`{text}` is not valid in SQL"), hint));
+            } else if let Some((message, hint)) = self.undeclared_error(name).filter(|_| text.starts_with('$')) {
                 errors.push((format!("${name}"), message, hint));
             }
         }
+        errors.dedup();
+        errors
+    }
+
+    /// Like [`Self::placeholder_errors`], for the query of a database, whose syntax is unknown.
+    pub fn foreign_placeholder_errors(&self, sql: &str) -> Vec<(String, String, String)> {
+        let check = |text: &str| self.undeclared_error(&text[1..]).map(|(message, hint)| (text.to_owned(), message, hint));
+        let mut errors: Vec<_> = list_foreign_parameters(sql).filter_map(|parameter| check(parameter.text)).collect();
         errors.dedup();
         errors
     }
@@ -172,42 +181,6 @@ pub fn identifier_len(text: &str) -> usize {
     text.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(text.len())
 }
 
-/// Returns the `$name` placeholders in SQL, skipping strings, quoted identifiers and comments. `${name}` is returned as
-/// `{name`.
-fn placeholders(sql: &str) -> Vec<String> {
-    let mut names = Vec::new();
-    let mut rest = sql;
-    while let Some(offset) = rest.find(['\'', '"', '-', '/', '$']) {
-        let token_start = &rest[offset..];
-        let skip = |opener_len: usize, terminator: &str| {
-            token_start[opener_len..].find(terminator).map_or(token_start.len(), |end| opener_len + end + terminator.len())
-        };
-        let token_len = match token_start.as_bytes() {
-            [b'\'', ..] => skip(1, "'"),
-            [b'"', ..] => skip(1, "\""),
-            [b'-', b'-', ..] => skip(2, "\n"),
-            [b'/', b'*', ..] => skip(2, "*/"),
-            [b'$', b'$', ..] => skip(2, "$$"),
-            [b'$', b'{', ..] => {
-                let length = identifier_len(&token_start[2..]);
-                names.push(format!("{{{}", &token_start[2..2 + length]));
-                2 + length
-            }
-            [b'$', ..] => {
-                let length =
-                    token_start[1..].find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(token_start.len() - 1);
-                if length > 0 {
-                    names.push(token_start[1..=length].to_owned());
-                }
-                1 + length
-            }
-            _ => 1,
-        };
-        rest = &token_start[token_len..];
-    }
-    names
-}
-
 /// Returns whether the path starts with `scheme://`.
 pub fn is_url(path: &str) -> bool {
     path.split_once("://").is_some_and(|(scheme, _)| {
@@ -224,7 +197,8 @@ mod tests {
     #[test]
     fn placeholders_are_found_outside_of_strings_and_comments() {
         let sql = "SELECT '$a', \"$b\", $c -- $d\n/* $e */ WHERE x < $f_1 AND $$ $g $$ AND ${h}";
-        assert_eq!(placeholders(sql), ["c", "f_1", "{h"]);
+        let errors = ParamScope::default().placeholder_errors(&SqlQuery::plain(sql));
+        assert_eq!(errors.iter().map(|(text, ..)| text).collect::<Vec<_>>(), ["$c", "$f_1", "${h"]);
     }
 
     #[test]

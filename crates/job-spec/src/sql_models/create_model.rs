@@ -1,15 +1,15 @@
-//! Parser for BigQuery ML's `CREATE MODEL name OPTIONS (…) AS query`.
+//! BigQuery ML's `CREATE MODEL`: binds the parameters of the statement, and turns it into a training job.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use arrow_schema::Schema;
 use serde_json::{Map, Value};
 use sheaf_errors::JobError;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::sql_models::STATEMENT_PATH;
-use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
-use sheaf_sql_syntax::model_calls::calls::parse_reference;
+use sheaf_sql_syntax::model_calls::resolve_model_name;
+use sheaf_sql_syntax::statement::catalog::ExistingObjectRule;
+use sheaf_sql_syntax::statement::create_model::{ModelDeclaration, OptionValue};
 use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
 
 use super::model_options::ModelOptions;
@@ -18,69 +18,32 @@ use crate::{Job, SplitSpec};
 /// The name under which generated SQL reads the query of a `CREATE MODEL` statement.
 pub const TRAINING_VIEW: &str = "ml_training_rows";
 
-/// The effect of `CREATE MODEL` if the registry has a model of that name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ExistingModelRule {
-    /// The statement fails.
-    Fail,
-    /// `OR REPLACE`: the model gets a new version.
-    AddVersion,
-    /// `IF NOT EXISTS`: nothing is trained.
-    Keep,
-}
-
 /// A `CREATE MODEL` statement.
 pub struct CreateModel {
     /// The name in the registry.
     pub name: String,
-    /// The effect if the model exists.
-    pub if_exists: ExistingModelRule,
+    /// The effect if the model exists. To replace it is to add a version.
+    pub if_exists: ExistingObjectRule,
     /// The query of the training rows.
     pub query: SqlQuery,
     options: ModelOptions,
 }
 
 impl CreateModel {
-    /// Parses a statement. Returns `None` if it is of another kind.
-    pub fn parse(sql: &SqlQuery, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
-        let tokens = SqlTokens::new(sql);
-        let heads = [
-            ("create or replace model", ExistingModelRule::AddVersion),
-            ("create model if not exists", ExistingModelRule::Keep),
-            ("create model", ExistingModelRule::Fail),
-        ];
-        let Some((head, if_exists)) = heads.into_iter().find(|(head, _)| tokens.matches(0, head)) else { return Ok(None) };
-        let malformed = || {
-            JobError::at(STATEMENT_PATH, "the CREATE MODEL statement is not valid")
-                .hint("write CREATE MODEL name OPTIONS (model_type = '…', input_label_cols = ['…']) AS SELECT …")
-        };
-        let name_start = head.split(' ').count();
-        let clause = (name_start..tokens.count()).find(|index| tokens.matches(index + 1, "(")).ok_or_else(malformed)?;
-        if tokens.matches(clause, "transform") {
-            let error = JobError::at(STATEMENT_PATH, "TRANSFORM is not supported");
-            return Err(error.hint("compute the columns in the SELECT, or use the `features` of a job file"));
-        }
-        let (closer, items) = tokens.closer(clause + 1).zip(tokens.split_list(clause + 1)).ok_or_else(malformed)?;
-        if !tokens.matches(clause, "options") || !tokens.matches(closer + 1, "as") || closer + 2 >= tokens.count() {
-            return Err(malformed());
-        }
+    /// Binds the parameters of a statement, and checks its options.
+    pub fn bind(declared: &ModelDeclaration, params: &BTreeMap<String, JobParam>) -> Result<Self, JobError> {
         let mut options = Map::new();
-        for item in items {
-            let key = tokens.name(item.start).filter(|_| tokens.matches(item.start + 1, "=")).ok_or_else(malformed)?;
-            let value = parse_value(&tokens, item.start + 2..item.end, params).ok_or_else(|| {
-                JobError::at(STATEMENT_PATH, format!("the value of the option `{key}` is not valid"))
-                    .hint("use a string, a number, TRUE, FALSE, a parameter, or a list of these in brackets")
-            })?;
-            if options.insert(key.to_lowercase(), value).is_some() {
+        for (key, value) in &declared.options {
+            if options.insert(key.to_lowercase(), bind_value(value, params)?).is_some() {
                 return Err(JobError::at(STATEMENT_PATH, format!("duplicate option `{key}`")).hint("remove one"));
             }
         }
-        Ok(Some(Self {
-            name: parse_reference(&tokens, name_start..clause, params, STATEMENT_PATH)?,
-            if_exists,
-            query: SqlQuery::new(tokens.dialect, tokens.session_hint(closer + 2) + tokens.text(closer + 2..tokens.count())),
+        Ok(Self {
+            name: resolve_model_name(&declared.name, params, STATEMENT_PATH)?,
+            if_exists: declared.if_exists,
+            query: declared.query.clone(),
             options: ModelOptions::new(options)?,
-        }))
+        })
     }
 
     /// Returns the label column if the job depends on its classes.
@@ -105,29 +68,19 @@ impl CreateModel {
     }
 }
 
-fn parse_value(tokens: &SqlTokens<'_>, range: Range<usize>, params: &BTreeMap<String, JobParam>) -> Option<Value> {
-    if tokens.matches(range.start, "[") && tokens.closer(range.start) == Some(range.end - 1) {
-        let items: Option<Vec<Value>> =
-            tokens.split_list(range.start)?.into_iter().map(|item| parse_scalar(tokens, item, params)).collect();
-        return items.map(Value::Array);
-    }
-    parse_scalar(tokens, range, params)
-}
-
-fn parse_scalar(tokens: &SqlTokens<'_>, range: Range<usize>, params: &BTreeMap<String, JobParam>) -> Option<Value> {
-    match (tokens.kind(range.start)?, range.len()) {
-        // BigQuery also writes strings in double quotes.
-        (TokenKind::Text | TokenKind::QuotedName, 1) => Some(Value::from(tokens.value(range.start))),
-        (TokenKind::Parameter, 1) => Some(match params.get(&tokens.value(range.start))? {
-            JobParam::Bool(value) => Value::from(*value),
-            JobParam::Int(value) => Value::from(*value),
-            JobParam::Float(value) => Value::from(*value),
-            JobParam::Date(text) | JobParam::Timestamp(text) | JobParam::Text(text) => Value::from(text.as_str()),
-        }),
-        _ => {
-            let text = tokens.text(range).to_lowercase();
-            let float = text.parse::<f64>().ok().filter(|value| value.is_finite()).map(Value::from);
-            text.parse::<bool>().ok().map(Value::from).or(text.parse::<i64>().ok().map(Value::from)).or(float)
-        }
-    }
+fn bind_value(value: &OptionValue, params: &BTreeMap<String, JobParam>) -> Result<Value, JobError> {
+    Ok(match value {
+        OptionValue::Bool(value) => Value::from(*value),
+        OptionValue::Int(value) => Value::from(*value),
+        OptionValue::Float(value) => Value::from(*value),
+        OptionValue::Text(text) => Value::from(text.as_str()),
+        OptionValue::List(items) => items.iter().map(|item| bind_value(item, params)).collect::<Result<_, _>>()?,
+        OptionValue::Parameter(name) => match params.get(name) {
+            Some(JobParam::Bool(value)) => Value::from(*value),
+            Some(JobParam::Int(value)) => Value::from(*value),
+            Some(JobParam::Float(value)) => Value::from(*value),
+            Some(JobParam::Date(text) | JobParam::Timestamp(text) | JobParam::Text(text)) => Value::from(text.as_str()),
+            None => return Err(JobError::at(STATEMENT_PATH, format!("unknown parameter `${name}`")).hint("pass it with --set")),
+        },
+    })
 }

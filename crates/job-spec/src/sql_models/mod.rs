@@ -1,5 +1,5 @@
 //! Models in SQL: BigQuery ML's `CREATE MODEL` and `ML.EVALUATE`, which the client turns into jobs, and the model calls in
-//! a job's queries ([`sheaf_sql_spec::sql_models`]).
+//! a job's queries ([`sheaf_sql_syntax::model_calls`]).
 
 mod create_model;
 pub mod evaluate;
@@ -10,10 +10,10 @@ mod report_call;
 use std::borrow::Cow;
 
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::model_calls::expansion::ModelCallScope;
+use sheaf_sql_syntax::model_calls::ModelCallScope;
 use sheaf_sql_syntax::time_travel;
 
-pub use self::create_model::{CreateModel, ExistingModelRule, TRAINING_VIEW};
+pub use self::create_model::{CreateModel, TRAINING_VIEW};
 pub use self::report_call::{ReportCall, ReportFunction};
 use crate::Job;
 use crate::checks::is_query;

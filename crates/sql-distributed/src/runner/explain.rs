@@ -6,8 +6,6 @@ use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray}
 use datafusion::common::human_readable_size;
 use sheaf_data_shards::query::{DISPLAY_TEXT_KEY, QueryProgress, QueryRequest, QueryRows, QueryRunner};
 use sheaf_data_storage::error::DataError;
-use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::SqlTokens;
 use tokio::sync::watch;
 
 use crate::DistributedQueryRunner;
@@ -21,23 +19,6 @@ pub enum ExplainMode {
     Plan,
     /// `EXPLAIN ANALYZE`: the metrics of each stage of a complete run.
     Analyze,
-}
-
-impl ExplainMode {
-    /// Removes the keywords from an encoded statement. They become spaces, so that errors keep their positions.
-    pub fn take_from(statement: &mut String) -> Option<Self> {
-        let query = SqlQuery::decode(statement);
-        let tokens = SqlTokens::new(&query);
-        let forms = [("explain analyze", 2, Self::Analyze), ("explain", 1, Self::Plan)];
-        let (_, keywords, mode) = forms.into_iter().find(|(words, ..)| tokens.matches(0, words))?;
-
-        let mut text = query.text().to_owned();
-        for bytes in (0..keywords).map(|index| tokens.bytes(index..index + 1)) {
-            text.replace_range(bytes.clone(), &" ".repeat(bytes.len()));
-        }
-        *statement = query.with_text(text).encode();
-        Some(mode)
-    }
 }
 
 impl DistributedQueryRunner {

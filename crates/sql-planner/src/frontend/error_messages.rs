@@ -3,7 +3,6 @@
 
 use datafusion::common::DataFusionError;
 use sheaf_errors::{CodedError, ErrorCode};
-use sheaf_sql_syntax::default_dialect::nesting_limit::MAX_SQL_DEPTH;
 
 /// Returns the message of a DataFusion error in Sheaf's style: lower case, without the error kind prefix or a final
 /// period.
@@ -67,15 +66,6 @@ pub fn normalize_error_message(text: &str) -> String {
                 array_to_string(array_agg(x ORDER BY …), ',') for string_agg, or compute each in a separate subquery"
             .to_owned();
     }
-    if let Some((_, found_token)) = error_text.split_once("xpected: ), found: ")
-        && let Some(set_operator) = ["UNION", "INTERSECT", "EXCEPT"]
-            .into_iter()
-            .find(|set_operator| found_token.to_uppercase().starts_with(*set_operator))
-    {
-        return format!(
-            "expected: ), found: {found_token}; if a subquery begins with a parenthesis, write (SELECT * FROM ((…) {set_operator} …))"
-        );
-    }
     let type_mismatch = error_text.split_once("Function '").and_then(|(_, rest)| rest.split_once("' returned value of type"));
     if let Some((function, _)) = type_mismatch {
         return format!(
@@ -85,9 +75,6 @@ pub fn normalize_error_message(text: &str) -> String {
     }
     if let Some(text) = signature_mismatch_message(error_text) {
         return text;
-    }
-    if error_text == "recursion limit exceeded" {
-        return format!("more than {MAX_SQL_DEPTH} levels of parentheses and subqueries: move the inner ones into a WITH clause");
     }
     let mut chars = error_text.trim_end_matches('.').chars();
     match chars.next() {

@@ -21,8 +21,8 @@ use sheaf_table_spec::column_names::{match_column, respell};
 use super::catalog::QueryScope;
 
 /// Returns the SQL to plan for a view, and any warnings. Other views keep their SQL.
-pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
-    let Some(spec) = sql.point_in_time()? else { return Ok((Cow::Borrowed(sql.text()), Vec::new())) };
+pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Result<(Cow<'a, SqlQuery>, Vec<String>), JobError> {
+    let Some(spec) = sql.point_in_time()? else { return Ok((Cow::Borrowed(sql), Vec::new())) };
     let find_schema = |table: &str| scope.table_schemas.iter().find(|(name, _)| name == table).map(|(_, schema)| schema);
 
     // The generated SQL also defines the times and keys as aliases, which would add columns in another case.
@@ -38,7 +38,7 @@ pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Resu
         let column = match_column(column, schema.fields().iter().map(|field| field.name().as_str()), "").ok()??;
         Some(schema.field_with_name(column).ok()?.data_type().clone())
     })?;
-    Ok((Cow::Owned(specialized_view.sql), specialized_view.warnings))
+    Ok((Cow::Owned(SqlQuery::plain(specialized_view.sql)), specialized_view.warnings))
 }
 
 /// Returns warnings about time zones and local midnights in a job's `point_in_time` section, based on Parquet footers.

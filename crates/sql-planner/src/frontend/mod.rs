@@ -14,7 +14,7 @@ mod error_messages;
 pub mod history;
 pub(crate) mod limits;
 mod params;
-pub(crate) mod parse;
+mod parse;
 pub(crate) mod partition_predicates;
 mod planning_cost;
 mod planning_errors;
@@ -49,11 +49,11 @@ use sheaf_errors::{ErrorKind, JobError};
 use sheaf_sql_core::deadline;
 use sheaf_sql_core::traversal::PlanTraversal;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::default_dialect::distinct_from_precedence;
+use sheaf_sql_syntax::default_dialect::parse_expression;
 use sheaf_table_spec::python::PythonTable;
 use sheaf_table_spec::{JobParam, SqlDialect, quote_identifier};
 
-use crate::parser::number_literals::{EXACT_DECIMALS_HINT, find_literal_warning, has_decimal};
+use crate::number_literals::{find_literal_warning, has_decimal};
 use crate::workarounds::opaque_subplans;
 use bundles::ColumnBundles;
 pub(crate) use catalog::require_exact_names;
@@ -142,8 +142,7 @@ pub struct PlannedQuery {
 
 /// Parses and plans one expression over the rows of `schema`, with the meaning that it has in a query.
 pub fn plan_expression(session: &SessionContext, sql: &str, schema: &DFSchema) -> Result<Expr, DataFusionError> {
-    let mut parsed = parse::parser(sql)?.parse_into_expr()?;
-    distinct_from_precedence::restore(&mut parsed.expr);
+    let mut parsed = parse_expression(sql).map_err(|error| DataFusionError::Plan(error.message))?;
     name_case::respell_expression(&mut parsed.expr, schema).map_err(|error| DataFusionError::Plan(error.message))?;
     let planned = session.state_ref().read().create_logical_expr_from_sql_expr(parsed, schema)?;
     rules::enforce_expr_semantics(planned, schema)
@@ -264,7 +263,7 @@ async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>
         view_registry.add(view, &planned);
         scope.add_view(view, planned.query.plan)?;
     }
-    let planned = plan_statement(&scope, &view_registry, sql.text(), job_params, now_ns, (path, allow_unordered_limit)).await?;
+    let planned = plan_statement(&scope, &view_registry, sql, job_params, now_ns, (path, allow_unordered_limit)).await?;
     let Some(PlannedStatement { mut query, .. }) = planned else { return Ok(None) };
     if scope.bundles.is_some() {
         query.plan = bundles::normalize_compared_bundles(query.plan).map_err(|e| JobError::at(path, message(&e)))?;
@@ -283,7 +282,7 @@ struct PlannedStatement {
 async fn plan_as_written(
     scope: &QueryScope,
     view_registry: &ViewRegistry,
-    sql: &str,
+    sql: &SqlQuery,
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
@@ -297,7 +296,7 @@ async fn plan_as_written(
 async fn plan_without_size_check(
     scope: &QueryScope,
     view_registry: &ViewRegistry,
-    sql: &str,
+    sql: &SqlQuery,
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
@@ -306,9 +305,9 @@ async fn plan_without_size_check(
     let mut disambiguate = false;
     // The same holds for names in another case. Bundles hide names, so the caller tries again without them first.
     let mut ignores_case = false;
-    let may_ignore_case = || scope.bundles.is_none() && name_case::may_apply(sql, scope);
+    let may_ignore_case = || scope.bundles.is_none() && name_case::may_apply(sql.text(), scope);
     let (plan, references, used_params) = loop {
-        let mut statement = parse::parse(sql, path)?;
+        let mut statement = parse::parse(sql.text(), path)?;
         if let Some(bundles) = &scope.bundles {
             bundles.bundle_select_lists(&mut statement);
         }
@@ -338,14 +337,14 @@ async fn plan_without_size_check(
                 disambiguate = true
             }
             Err(_) if !ignores_case && may_ignore_case() => ignores_case = true,
-            Err(e) => return Err(planning_error(&e, scope, sql, path)),
+            Err(e) => return Err(planning_error(&e, scope, sql.text(), path)),
         }
     };
     read_only().verify_plan(&plan).map_err(|e| JobError::at(path, message(&e)))?;
     if plan.schema().fields().is_empty() {
         return Err(JobError::at(path, "the SELECT has no columns").hint("use SELECT * to select all columns"));
     }
-    let plan = if sql.ends_with(EXACT_DECIMALS_HINT) { rules::use_exact_decimals(plan, path)? } else { plan };
+    let plan = if sql.has_exact_decimals() { rules::use_exact_decimals(plan, path)? } else { plan };
     Ok((plan, references, used_params))
 }
 
@@ -364,7 +363,7 @@ fn is_unknown_everywhere(error: &JobError, sql: &str, scope: &QueryScope) -> boo
 async fn plan_statement(
     scope: &QueryScope,
     view_registry: &ViewRegistry,
-    sql: &str,
+    sql: &SqlQuery,
     job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     (path, allow_unordered_limit): (&str, bool),
@@ -373,7 +372,7 @@ async fn plan_statement(
     let (plan, references, used_params) = match plan_without_size_check(scope, view_registry, sql, job_params, now_ns, path).await
     {
         // The bundles may have caused the error, so let the caller plan again without them.
-        Err(error) if scope.bundles.is_some() && !is_unknown_everywhere(&error, sql, scope) => return Ok(None),
+        Err(error) if scope.bundles.is_some() && !is_unknown_everywhere(&error, sql.text(), scope) => return Ok(None),
         result => result?,
     };
     // The limits count the columns in bundles, so a plan without bundles would exceed them too.
@@ -406,8 +405,8 @@ async fn plan_statement(
     query.warnings.extend(recursion_warnings);
     let has_decimal_column =
         scope.table_schemas.iter().any(|(_, schema)| schema.fields().iter().any(|field| has_decimal(field.data_type())));
-    query.warnings.extend(find_literal_warning(&SqlQuery::plain(sql), has_decimal_column, path));
-    query.warnings.extend(spark_warnings::find_warnings(&mut parse::parse(sql, path)?, path));
+    query.warnings.extend(find_literal_warning(sql, has_decimal_column, path));
+    query.warnings.extend(spark_warnings::find_warnings(&mut parse::parse(sql.text(), path)?, path));
     Ok(Some(PlannedStatement { query, table_reference_count: references.table_reference_count }))
 }
 

@@ -47,9 +47,9 @@ pub(crate) fn find_table_mentions(
     }
     let mut finder = MentionFinder { table, columns, has_fixed_schema, reference_count: 0, mentions: Vec::new() };
     for sql in views.iter().map(|view| &view.sql).chain([sql]) {
-        match sql.spark_text() {
-            Some(spark_sql) => finder.visit_spark_query(spark_sql)?,
-            None => walk(&mut parse::parse(sql.text(), "").ok()?, &mut finder).continue_value()?,
+        match sql.dialect() {
+            SqlDialect::Spark => finder.visit_spark_query(sql)?,
+            SqlDialect::Sheaf => walk(&mut parse::parse(sql.text(), "").ok()?, &mut finder).continue_value()?,
         }
     }
     // Pruning is safe only if every reference to the table was recognized as filtered.
@@ -68,7 +68,7 @@ struct MentionFinder<'l> {
 
 impl MentionFinder<'_> {
     /// Collects the references of a query in Spark's dialect. Its probes are in that dialect too.
-    fn visit_spark_query(&mut self, sql: &str) -> Option<()> {
+    fn visit_spark_query(&mut self, sql: &SqlQuery) -> Option<()> {
         let (outline, table) = (QueryOutline::parse(sql)?, self.table);
         if outline.cte_names.iter().any(|name| is_same_name(name, table)) {
             return None;
@@ -95,7 +95,7 @@ impl MentionFinder<'_> {
                 let probes = filter
                     .predicates
                     .iter()
-                    .filter_map(|(hint, span)| Some(to_probe(&sql[span.clone()])?.enclose(hint, "")))
+                    .filter_map(|(session, span)| Some(to_probe(&sql.text()[span.clone()])?.with_session(session)))
                     .collect();
                 self.mentions.push(TableMention { probes });
             }

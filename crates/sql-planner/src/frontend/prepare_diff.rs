@@ -40,7 +40,7 @@ pub fn first_changed_column<'a>(
     };
     let same_views = old.tables.iter().all(|table| view_sql(old, &table.name) == view_sql(new, &table.name));
     let same_functions = old.functions.iter().all(|(name, call)| new.functions.get(name) == Some(call));
-    let parse_spark = |job: JobSql<'_>| ColumnDefinitions::parse(SqlQuery::decode(job.prepare?).spark_text()?);
+    let parse_spark = |job: JobSql<'_>| ColumnDefinitions::parse(&SqlQuery::decode(job.prepare?));
     if let (Some(old), Some(new)) = (parse_spark(old), parse_spark(new)) {
         return columns.find(|column| !same_views || !same_functions || old.differs(&new, column));
     }

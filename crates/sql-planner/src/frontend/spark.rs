@@ -16,14 +16,13 @@ use sheaf_sql_operators::python::PythonFunc;
 use sheaf_sql_spark::formula::quote_aggregate_arguments;
 use sheaf_sql_spark::translate::{SparkCatalog, TranslatedQuery, translate, translate_expression};
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::error::SqlError;
 use sheaf_sql_spec::history::{self, HistorySpec};
-use sheaf_sql_syntax::default_dialect::distinct_from_precedence;
+use sheaf_sql_syntax::default_dialect::parse_expression;
 use sheaf_table_spec::{JobParam, SqlDialect};
 
 use super::spark_warnings::{LOST_ORDER, SORTED_LIST, VALUE_ORDER};
 use super::{
-    JOB_PATH, PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql,
+    PlanRequest, SqlTable, SqlView, bundles, message, params, parse, plan_request, planning_cost, rules, select_all_sql,
 };
 
 /// Returns whether the query or one of the views is in Spark's dialect.
@@ -59,14 +58,15 @@ pub struct BoundExpression {
 /// Plans a Spark expression over one row of `schema`.
 pub fn bind_expression(
     session: &SessionContext,
-    sql: &str,
+    sql: &SqlQuery,
     schema: &DFSchema,
     job_params: &BTreeMap<String, JobParam>,
     path: &str,
 ) -> Result<BoundExpression, JobError> {
     let catalog = JobCatalog { state: session.state(), tables: Vec::new(), sorted_views: Vec::new(), job_params };
     let (translated, named_columns) =
-        translate_expression(sql, &catalog, sheaf_sql_spec::PREPARED, schema.as_arrow()).map_err(|e| to_job_error(e, path))?;
+        translate_expression(sql, &catalog, sheaf_sql_spec::PREPARED, schema.as_arrow()).map_err(|e| e.into_job_error(path))?;
+    let sql = sql.text();
     let mut statement = parse::parse(&format!("SELECT {translated}"), path)?;
     planning_cost::check_statement(&mut statement, path)?;
     let used_params = params::bind(&mut statement, job_params, /* now_ns */ 0, path)?;
@@ -87,12 +87,8 @@ pub fn bind_expression(
 }
 
 /// Returns a custom metric in the default dialect's syntax, with the Spark expression inside each aggregate as a string.
-pub fn quote_metric_terms(sql: &str, path: &str) -> Result<String, JobError> {
-    quote_aggregate_arguments(sql).map_err(|e| to_job_error(e, path))
-}
-
-pub(crate) fn to_job_error(error: SqlError, path: &str) -> JobError {
-    JobError { path: path.to_owned(), message: error.message, hint: error.hint, kind: error.kind }
+pub fn quote_metric_terms(sql: &SqlQuery, path: &str) -> Result<String, JobError> {
+    quote_aggregate_arguments(sql).map_err(|e| e.into_job_error(path))
 }
 
 /// Returns the views and the query in the default dialect, and the warnings about orders that the translation loses.
@@ -168,12 +164,8 @@ struct JobCatalog<'a> {
 impl JobCatalog<'_> {
     /// Returns `None` if the statement is already in the default dialect.
     fn translate(&self, sql: &SqlQuery, path: &str, is_result: bool) -> Result<Option<TranslatedQuery>, JobError> {
-        let Some(sql) = sql.spark_text() else { return Ok(None) };
-        translate(sql, self, is_result).map(Some).map_err(|error| {
-            // A one-line ad-hoc query needs no position.
-            let position = error.position(sql).filter(|_| path != JOB_PATH || sql.trim().contains('\n'));
-            to_job_error(error, &position.map_or_else(|| path.to_owned(), |(line, column)| format!("{path}[{line}:{column}]")))
-        })
+        let translated = (sql.dialect() == SqlDialect::Spark).then(|| translate(sql, self, is_result));
+        translated.transpose().map_err(|error| sql.locate_error(error, path))
     }
 
     /// Returns the SQL of a `point_in_time` section whose filters are all in the default dialect.
@@ -183,15 +175,15 @@ impl JobCatalog<'_> {
             let Some((_, schema)) = self.tables.iter().find(|(name, _)| name == table) else {
                 return Err(JobError::at(path, format!("table `{table}` not found")));
             };
-            let translated = translate_expression(SqlQuery::decode(filter).text(), self, table, schema);
-            *filter = translated.map_err(|e| to_job_error(e, &path))?.0;
+            let translated = translate_expression(&SqlQuery::decode(filter), self, table, schema);
+            *filter = translated.map_err(|e| e.into_job_error(&path))?.0;
         }
         Ok(SqlQuery::decode(&spec.to_view()?.sql.unwrap_or_default()))
     }
 
     fn plan_type(&self, sql: &str, columns: Schema) -> Result<DataType, DataFusionError> {
-        let (schema, mut parsed) = (DFSchema::try_from(columns)?, parse::parser(sql)?.parse_into_expr()?);
-        distinct_from_precedence::restore(&mut parsed.expr);
+        let schema = DFSchema::try_from(columns)?;
+        let parsed = parse_expression(sql).map_err(|error| DataFusionError::Plan(error.message))?;
         self.state.create_logical_expr_from_sql_expr(parsed, &schema)?.get_type(&schema)
     }
 }

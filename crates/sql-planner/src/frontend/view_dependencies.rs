@@ -31,7 +31,7 @@ pub fn view_dependencies(views: &[SqlView], sql: &SqlQuery) -> Vec<SqlView> {
 /// as case-sensitive. Returns no names if the SQL does not parse.
 fn referenced_names(sql: &SqlQuery, views: &[SqlView]) -> BTreeSet<String> {
     // Spark's dialect ignores case, so its names are spelled like the views that they match.
-    if let Some(outline) = sql.spark_text().and_then(QueryOutline::parse) {
+    if let Some(outline) = QueryOutline::parse(sql) {
         let is_read = |view: &&SqlView| outline.table_names.iter().any(|name| is_same_name(name, &view.name));
         return views.iter().filter(is_read).map(|view| view.name.clone()).collect();
     }

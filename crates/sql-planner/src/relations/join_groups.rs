@@ -6,7 +6,7 @@
 use datafusion::sql::sqlparser::ast::{Join, JoinConstraint, JoinOperator, TableFactor, TableWithJoins};
 use sheaf_sql_syntax::default_dialect::asof_syntax::is_asof;
 
-use crate::parser::column_references::reads_columns;
+use crate::column_references::reads_columns;
 
 /// Groups the items of a FROM clause. Doing so twice changes nothing.
 pub(crate) fn group_joins(from: &mut Vec<TableWithJoins>) {

@@ -4,7 +4,8 @@ use arrow::datatypes::DataType;
 use sheaf_sql_functions::values::types::type_name;
 use sheaf_sql_syntax::spark::ast::{Call, Expr, ExprKind, Literal, Window};
 use sheaf_sql_syntax::spark::types::find_simple_type;
-use sheaf_sql_syntax::spark::{is_listed, is_same_name, with_stack};
+use sheaf_sql_syntax::spark::{is_listed, is_same_name};
+use sheaf_sql_syntax::with_stack;
 
 use super::scope::Column;
 

@@ -8,7 +8,8 @@ use sheaf_sql_spec::error::{SqlError, SqlResult, reject, unsupported};
 use sheaf_sql_syntax::spark::ast::{
     Expr, ExprKind, FromClause, FromStep, Join, JoinCondition, Literal, Table, TableAlias, TableSource,
 };
-use sheaf_sql_syntax::spark::{is_same_name, with_stack};
+use sheaf_sql_syntax::spark::is_same_name;
+use sheaf_sql_syntax::with_stack;
 use sheaf_table_spec::quote_identifier;
 use sheaf_table_spec::wildcard_table::{TABLE_SUFFIX, find_prefix};
 

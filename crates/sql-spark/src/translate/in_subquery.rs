@@ -7,8 +7,9 @@
 
 use sheaf_sql_spec::error::{SqlResult, reject};
 use sheaf_sql_syntax::spark::ast::{Expr, ExprKind, Literal};
+use sheaf_sql_syntax::spark::is_listed;
 use sheaf_sql_syntax::spark::types::find_simple_type;
-use sheaf_sql_syntax::spark::{is_listed, with_stack};
+use sheaf_sql_syntax::with_stack;
 
 use super::Translator;
 use super::scope::{Scope, find_column};

@@ -34,10 +34,11 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::execution::SessionState;
 use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
 use sheaf_sql_spec::spark_settings::SparkSettings;
 use sheaf_sql_syntax::spark::ast::ExprKind;
-use sheaf_sql_syntax::spark::{self, MAX_SQL_BYTES};
+use sheaf_sql_syntax::{MAX_SQL_BYTES, spark, with_stack};
 use sheaf_table_spec::quote_identifier;
 use twox_hash::XxHash64;
 
@@ -80,10 +81,12 @@ pub struct TranslatedQuery {
     pub orders_by_values: bool,
 }
 
-/// Translates one Spark query, which is given without the dialect marker. `is_result` is false for a view.
-pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SqlError> {
-    let (query, _) = spark::parse(sql)?;
-    let mut translator = Translator { text_hash: XxHash64::oneshot(0, sql.as_bytes()), ..Translator::new(catalog, is_result) };
+/// Translates one Spark query. `is_result` is false for a view.
+pub fn translate(sql: &SqlQuery, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SqlError> {
+    let (query, _) = spark::parse_query(sql)?;
+    // The seed of a call is the hash of the query as it was written, plus the offset of the call in that.
+    let text_hash = XxHash64::oneshot(0, sql.as_written().as_bytes()).wrapping_add(sql.session().spelling().len() as u64);
+    let mut translator = Translator { text_hash, ..Translator::new(catalog, is_result) };
     for (name, _) in catalog.tables() {
         translator.cte_names.add(name);
     }
@@ -103,7 +106,7 @@ pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Resu
 /// Translates an expression over one row of a table. Returns its text, in which columns are not qualified, and the columns
 /// that the original names.
 pub fn translate_expression(
-    sql: &str,
+    sql: &SqlQuery,
     catalog: &dyn SparkCatalog,
     table: &str,
     schema: &Schema,
@@ -136,7 +139,7 @@ pub fn translate_expression(
 }
 
 /// Returns the name that Spark gives to the column of an expression whose names have no qualifiers.
-pub fn name_expression(sql: &str) -> Result<String, SqlError> {
+pub fn name_expression(sql: &SqlQuery) -> Result<String, SqlError> {
     Ok(column_names::output_name(&[], &spark::parse_expression(sql)?))
 }
 
@@ -202,7 +205,7 @@ impl<'a> Translator<'a> {
         let is_unchanged = stated.is_legacy == self.settings.is_legacy && stated.time_zone == self.settings.zone.name;
         let settings = if is_unchanged { Arc::clone(&self.settings) } else { Arc::new(SessionSettings::resolve(stated)?) };
         let enclosing = std::mem::replace(&mut self.settings, settings);
-        let result = spark::with_stack(|| step(self));
+        let result = with_stack(|| step(self));
         self.settings = enclosing;
         result
     }

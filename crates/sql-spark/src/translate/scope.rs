@@ -238,7 +238,7 @@ fn remove_columns(mut columns: Vec<Column>, except: &[Vec<String>]) -> SqlResult
         }
         let fields = remove_columns(to_columns(columns[index].value.fields()), &[path[length..].to_vec()])?;
         columns[index].value = Value::named_struct(fields.into_iter().map(|field| (field.name, field.value)).collect());
-        if columns[index].value.sql.len() > sheaf_sql_syntax::spark::MAX_SQL_BYTES {
+        if columns[index].value.sql.len() > sheaf_sql_syntax::MAX_SQL_BYTES {
             return reject("`* EXCEPT` removes too many fields of one struct", "list the remaining fields in struct(…)");
         }
     }

@@ -1,9 +1,8 @@
 //! Point-in-time features: the `point_in_time` section of a job, and the SQL view that computes it.
 //!
 //! The right SQL depends on the column types, which are unknown when the job file is read. The view is therefore stored
-//! as generic SQL after a comment that holds the [`HistorySpec`], and the planner generates it again for the actual
-//! types. The comment is part of the view's SQL, so it is stored and sent with it. A view without it, such as that of
-//! an older model, is planned unchanged.
+//! as generic SQL together with its [`HistorySpec`], and the planner generates it again for the actual types. A view without
+//! a specification, such as that of an older model, is planned unchanged.
 
 mod calendar;
 mod columns;
@@ -17,15 +16,14 @@ use sheaf_table_spec::sql_dialect::{quote_identifier, quote_literal};
 use sheaf_table_spec::time_zone::TimeZoneSpec;
 use sheaf_table_spec::{SqlDialect, TableSpec};
 
+use crate::stored_form::{join_history, split_marker};
+
 /// The name of the section in job files and messages.
 pub const SECTION: &str = "point_in_time";
 
 /// The name of the section's view, which stored models refer to. It is also the deprecated name of the section. The key
 /// paths of errors use it, so that older clients can locate them.
 pub const NAME: &str = "history";
-
-/// Prefix of the first line of the view's SQL. The specification follows as JSON.
-const SPEC_COMMENT: &str = "-- sheaf history: ";
 
 /// The contents of a `point_in_time` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,27 +155,22 @@ impl HistorySpec {
         let spec = serde_json::to_string(self).map_err(|e| JobError::at(NAME, e.to_string()))?;
         let generic_sql = self.to_sql(&|_, _| None)?.sql;
         let names = self.sources.iter().flat_map(|source| source.features.iter().map(|f| f.column_name(&source.table.name)));
-        Ok(TableSpec {
-            generated_columns: names.collect(),
-            ..TableSpec::view(NAME, format!("{SPEC_COMMENT}{spec}\n{generic_sql}"))
-        })
+        Ok(TableSpec { generated_columns: names.collect(), ..TableSpec::view(NAME, join_history(&spec, &generic_sql)) })
     }
 
-    /// Splits a stored view into its specification and its generic SQL. Returns `None` for any other view.
-    pub(crate) fn split_comment(stored: &str) -> Option<(Result<Self, JobError>, &str)> {
-        let (spec, generic_sql) = stored.strip_prefix(SPEC_COMMENT)?.split_once('\n')?;
-        let spec = serde_json::from_str(spec).map_err(|e| {
+    /// Reads the section of a stored view.
+    pub(crate) fn from_json(json: &str) -> Result<Self, JobError> {
+        serde_json::from_str(json).map_err(|e| {
             JobError::at(NAME, format!("cannot read the stored `{SECTION}` section: {e}"))
                 .hint("use the version of Sheaf that stored it, or a newer one")
-        });
-        Some((spec, generic_sql))
+        })
     }
 
     /// Returns the filters that are in Spark's dialect, each with the name of its table. They must be translated before
     /// the view is planned.
     pub fn spark_filters(&mut self) -> Vec<(&str, &mut String)> {
         let filters = self.sources.iter_mut().filter_map(|source| Some((source.table.name.as_str(), source.filter.as_mut()?)));
-        filters.filter(|(_, filter)| SqlDialect::split_marker(filter).0 == SqlDialect::Spark).collect()
+        filters.filter(|(_, filter)| split_marker(filter).0 == SqlDialect::Spark).collect()
     }
 
     /// Generates the view's SQL for the given column types.
@@ -218,11 +211,6 @@ impl HistorySpec {
     fn tables(&self) -> impl Iterator<Item = &TimedTable> {
         std::iter::once(&self.rows).chain(self.sources.iter().map(|source| &source.table))
     }
-}
-
-/// Returns a view's SQL without the comment that holds the specification.
-pub fn without_spec(sql: &str) -> &str {
-    HistorySpec::split_comment(sql).map_or(sql, |(_, generic_sql)| generic_sql)
 }
 
 /// Returns the SQL that reads a time column of any type, and fails on numbers that cannot be seconds since 1970.

@@ -14,6 +14,7 @@ use sheaf_table_spec::time_zone::TimeZoneSpec;
 use super::calendar::WeeklyOffsets;
 use super::columns::ColumnReader;
 use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, LookbackWindow, NAME};
+use crate::stored_form::split_marker;
 
 /// Helper column that orders the timeline by timestamp.
 const TIME: &str = "__history_time";
@@ -103,7 +104,7 @@ impl Timeline<'_> {
         columns.push(format!("{time} + INTERVAL '1 nanosecond' AS {axis}"));
         columns.push(format!("false AS {IS_ROW}"));
         predicates.push(format!("{} IS NOT NULL", events.value_sql(&source.table.time)));
-        predicates.extend(source.filter.as_ref().map(|filter| match SqlDialect::split_marker(filter) {
+        predicates.extend(source.filter.as_ref().map(|filter| match split_marker(filter) {
             (SqlDialect::Sheaf, _) => format!("({filter})"),
             // Until the planner has translated the filter, a true condition holds its text.
             (SqlDialect::Spark, _) => format!("{} IS NOT NULL", quote_literal(filter)),

@@ -11,7 +11,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
 pub const MARKER: &str = "__asof_join";
 
 /// Replaces the keyword of each ASOF join by the marker.
-pub fn mark_joins(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+pub(super) fn mark_joins(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let mut marked: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
     // The position in `marked` and the parenthesis depth of each ASOF whose condition has not begun.
     let mut pending: Vec<(usize, usize)> = Vec::new();

@@ -5,16 +5,9 @@
 //! parsing, because custom operators bind more tightly than NOT and less tightly than comparisons. The operator is turned
 //! back into the standard expression afterwards.
 
-use std::convert::Infallible;
-use std::ops::ControlFlow;
-
-use sqlparser::ast::{BinaryOperator, Expr, Value, VisitMut};
-use sqlparser::dialect::GenericDialect;
+use sqlparser::ast::{BinaryOperator, Expr, Value};
 use sqlparser::keywords::Keyword;
-use sqlparser::parser::ParserError;
-use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
-
-use crate::default_dialect::walk;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 const DISTINCT: &str = "IS DISTINCT FROM";
 const NOT_DISTINCT: &str = "IS NOT DISTINCT FROM";
@@ -25,13 +18,10 @@ const OPERATORS: [(&str, &[Keyword]); 2] = [
     (NOT_DISTINCT, &[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM]),
 ];
 
-/// Returns the tokens of `sql`. The parser's output must pass through [`restore`] before it is planned.
-pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParserError> {
-    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(ParserError::from)?;
-    let tokens = crate::default_dialect::lambda_syntax::rewrite_tokens(tokens);
-    let tokens = super::asof_syntax::mark_joins(tokens);
+/// Replaces the keywords by the custom operators.
+pub(super) fn rewrite_tokens(tokens: &[TokenWithSpan]) -> Vec<TokenWithSpan> {
     let mut rewritten_tokens = Vec::with_capacity(tokens.len());
-    let mut rest = &tokens[..];
+    let mut rest = tokens;
     while let Some(first) = rest.first() {
         let operator = OPERATORS.iter().find_map(|(name, keywords)| Some((*name, matched_length(rest, keywords)?)));
         rewritten_tokens.push(match operator {
@@ -40,7 +30,7 @@ pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParserError> {
         });
         rest = &rest[operator.map_or(1, |(_, length)| length)..];
     }
-    Ok(rewritten_tokens)
+    rewritten_tokens
 }
 
 /// Returns how many tokens the keywords take at the start of `tokens`, with the spaces and comments between them.
@@ -53,16 +43,12 @@ fn matched_length(tokens: &[TokenWithSpan], keywords: &[Keyword]) -> Option<usiz
     })
 }
 
-/// Replaces the custom operators in a parsed statement or expression by the standard expressions.
-pub fn restore(parsed: &mut impl VisitMut) {
-    let ControlFlow::Continue(()) = walk::visit_expressions::<Infallible>(parsed, |expr| {
-        crate::default_dialect::lambda_syntax::restore(expr);
-        if let Expr::BinaryOp { left, op: BinaryOperator::Custom(name), right } = expr
-            && (name == DISTINCT || name == NOT_DISTINCT)
-        {
-            let [left, right] = [left, right].map(|side| std::mem::replace(side, Box::new(Expr::value(Value::Null))));
-            *expr = if name == DISTINCT { Expr::IsDistinctFrom(left, right) } else { Expr::IsNotDistinctFrom(left, right) };
-        }
-        ControlFlow::Continue(())
-    });
+/// Turns a custom operator into the standard expression.
+pub(super) fn restore(expr: &mut Expr) {
+    if let Expr::BinaryOp { left, op: BinaryOperator::Custom(name), right } = expr
+        && (name == DISTINCT || name == NOT_DISTINCT)
+    {
+        let [left, right] = [left, right].map(|side| std::mem::replace(side, Box::new(Expr::value(Value::Null))));
+        *expr = if name == DISTINCT { Expr::IsDistinctFrom(left, right) } else { Expr::IsNotDistinctFrom(left, right) };
+    }
 }

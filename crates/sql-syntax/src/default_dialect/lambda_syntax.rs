@@ -26,7 +26,7 @@ struct OpenBracket {
 }
 
 /// Prepares lambdas for parsing. Also lets `exists(a, x -> …)` and `array(1, 2)` be calls instead of subqueries.
-pub fn rewrite_tokens(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+pub(super) fn rewrite_tokens(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let mut output: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
     let mut brackets: Vec<OpenBracket> = Vec::new();
     // Whether the output ends with a parameter or one of its fields.
@@ -45,7 +45,7 @@ pub fn rewrite_tokens(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             }
             Token::Comma | Token::RParen | Token::RBracket | Token::RBrace => {
                 if brackets.last_mut().is_some_and(|bracket| !std::mem::take(&mut bracket.parameters).is_empty()) {
-                    output.push(here(Token::RParen));
+                    output.push(TokenWithSpan::at(Token::RParen, current.span.start, current.span.start));
                 }
                 if current.token != Token::Comma {
                     brackets.pop();
@@ -115,7 +115,7 @@ fn find_parameters(tokens: &[TokenWithSpan]) -> Option<Vec<String>> {
 }
 
 /// Turns the custom operator of [`rewrite_tokens`] into a lambda.
-pub fn restore(expr: &mut Expr) {
+pub(super) fn restore(expr: &mut Expr) {
     let Expr::BinaryOp { left, op: BinaryOperator::Custom(operator), right } = expr else { return };
     let (ARROW, Expr::Nested(body)) = (operator.as_str(), right.as_mut()) else { return };
     let parameter = |expr: &Expr| match expr {

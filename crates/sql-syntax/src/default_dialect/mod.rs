@@ -1,8 +1,70 @@
-//! The default dialect's parser, which extends sqlparser's generic dialect.
+//! The default dialect's parser: sqlparser with its generic dialect, some extensions, and limits on the nesting depth.
 
 pub mod asof_syntax;
-pub mod distinct_from_precedence;
+mod distinct_from_precedence;
+mod extensions;
 mod lambda_syntax;
-pub mod nesting_limit;
+mod lowering;
+mod nesting_limit;
 pub mod syntax_nodes;
+mod tokens;
 pub mod walk;
+
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
+use sqlparser::ast::{ExprWithAlias, Statement, VisitMut};
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::Parser as SqlParser;
+use sqlparser::tokenizer::Token;
+
+use self::extensions::DefaultGrammar;
+pub(crate) use self::extensions::run;
+pub(crate) use self::tokens::Purpose;
+use crate::parser::{Parser, TokenKind, check_expanded};
+
+/// Parses exactly one query, whose macros are expanded.
+pub fn parse_query(sql: &str) -> SqlResult<Statement> {
+    run(sql, Purpose::Planning, |parser| {
+        while parser.eat(";") {}
+        if parser.is_end_at(0) {
+            return Err(SqlError::without_hint("the SQL is empty".to_owned()));
+        }
+        // Any other word is more likely a misspelled SELECT.
+        let is_keyword =
+            matches!(Token::make_keyword(parser.peek_text()), Token::Word(word) if word.keyword != Keyword::NoKeyword);
+        if parser.find_verb() > 0 || (is_keyword && !parser.is_any_at(0, "select with from values value table")) {
+            return Err(parser.report_statement());
+        }
+
+        let query = parser.delegate(SqlParser::parse_query)?;
+        parser.check_end("end of statement")?;
+        while parser.eat(";") {}
+        if *parser.peek(0) != TokenKind::End {
+            return reject("more than one SQL statement", "use a single SELECT");
+        }
+        finish(parser, Statement::Query(query))
+    })
+}
+
+/// Parses exactly one expression, which may have an alias.
+pub fn parse_expression(sql: &str) -> SqlResult<ExprWithAlias> {
+    run(sql, Purpose::Planning, |parser| {
+        let expr = parser.delegate(SqlParser::parse_expr_with_alias)?;
+        parser.check_end("end of expression")?;
+        parser.expect_end()?;
+        finish(parser, expr)
+    })
+}
+
+/// Turns the custom operators that stand in for other syntax into the nodes that the planner knows.
+fn finish<T: VisitMut>(parser: &Parser<'_, DefaultGrammar<'_, '_>>, mut parsed: T) -> SqlResult<T> {
+    check_expanded(parser.grammar.text.extensions.borrow().values())?;
+    let ControlFlow::Continue(()) = walk::visit_expressions::<Infallible>(&mut parsed, |expr| {
+        lambda_syntax::restore(expr);
+        distinct_from_precedence::restore(expr);
+        ControlFlow::Continue(())
+    });
+    Ok(parsed)
+}

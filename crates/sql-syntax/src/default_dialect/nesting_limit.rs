@@ -6,17 +6,11 @@
 //! The parser's own recursion limit covers only expressions and queries in parentheses. It does not cover data types,
 //! prefixes such as `INTERVAL`, or anything that it builds in a loop: subscripts, postfix operators and set operations.
 
-mod backtracking;
-
-use sheaf_errors::JobError;
-use sqlparser::dialect::GenericDialect;
+use sheaf_sql_spec::error::{SqlResult, reject};
 use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Token, Tokenizer};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-/// The maximum length of a query in bytes.
-pub const MAX_SQL_BYTES: usize = 1 << 20;
-/// The maximum nesting depth of a query.
-pub const MAX_SQL_DEPTH: usize = 50;
+use crate::parser::MAX_SQL_DEPTH;
 
 /// The maximum number of operators that one expression may chain or nest. Printing a plan uses a few KiB of stack for
 /// each.
@@ -31,59 +25,49 @@ const MAX_QUERIES: usize = 2_000;
 /// `schema.table.column[1]`.
 const FREE_ACCESSORS: usize = 3;
 
-/// Returns an error if `sql` is nested too deeply. `path` is the job file key that the error points to. SQL that cannot
-/// be tokenized passes, because the parser reports a better error for it.
-pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
-    let Ok(all_tokens) = Tokenizer::new(&GenericDialect {}, sql).tokenize() else { return Ok(()) };
-    let tokens: Vec<Token> = all_tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))).cloned().collect();
+/// Returns an error if the tokens are nested too deeply, or have more than `scale` times the usual number of operators.
+pub(super) fn check(tokens: &[TokenWithSpan], scale: usize) -> SqlResult<()> {
+    let tokens: Vec<&Token> =
+        tokens.iter().map(|token| &token.token).filter(|token| !matches!(token, Token::Whitespace(_))).collect();
     let bracket_depth = measure_bracket_depth(&tokens);
     if bracket_depth > MAX_BRACKET_DEPTH {
-        let error = JobError::at(
-            path,
+        return reject(
             format!("parentheses and brackets are nested {bracket_depth} levels deep; at most {MAX_BRACKET_DEPTH} are allowed"),
+            "move the inner parts into a WITH clause",
         );
-        return Err(error.hint("move the inner parts into a WITH clause"));
     }
     let operators = operator_depth(&tokens);
-    if operators <= MAX_OPERATOR_DEPTH {
-        check_query_count(&tokens, path)?;
-        return check_parsing_time(&all_tokens, path);
+    if operators > scale * MAX_OPERATOR_DEPTH {
+        return reject(
+            format!("too many operators in one SQL text ({operators}, at most {MAX_OPERATOR_DEPTH})"),
+            "write long chains as a list (x IN (…), coalesce(…)), or split the expression into several columns",
+        );
     }
-    let error = JobError::at(path, format!("too many operators in one SQL text ({operators}, at most {MAX_OPERATOR_DEPTH})"));
-    Err(error.hint("write long chains as a list (x IN (…), coalesce(…)), or split the expression into several columns"))
-}
-
-/// Returns an error if the parser would backtrack excessively on the tokens.
-fn check_parsing_time(tokens: &[Token], path: &str) -> Result<(), JobError> {
-    if backtracking::is_excessive(tokens) {
-        let error = JobError::at(path, "the SQL cannot be parsed: it has a syntax error inside deeply nested expressions");
-        return Err(error.hint("check the innermost CAST, CASE, NOT or INTERVAL, or move the inner parts into a WITH clause"));
-    }
-    Ok(())
+    check_query_count(&tokens)
 }
 
 /// Returns an error if the estimated number of queries in the statement exceeds [`MAX_QUERIES`].
-fn check_query_count(tokens: &[Token], path: &str) -> Result<(), JobError> {
+fn check_query_count(tokens: &[&Token]) -> SqlResult<()> {
     use Keyword as K;
     let count = |keywords: &[K]| tokens.iter().filter(|token| keywords.contains(&keyword_of(token))).count();
-    let pipes = tokens.iter().filter(|token| **token == Token::VerticalBarRightAngleBracket).count();
-    let from_first_queries = tokens.windows(2).filter(|pair| pair[0] == Token::LParen && keyword_of(&pair[1]) == K::FROM).count();
+    let pipes = tokens.iter().filter(|token| ***token == Token::VerticalBarRightAngleBracket).count();
+    let from_first_queries = tokens.windows(2).filter(|pair| *pair[0] == Token::LParen && keyword_of(pair[1]) == K::FROM).count();
     // A query need not begin with SELECT, so the operators between queries are counted too.
     let operators = count(&[K::UNION, K::EXCEPT, K::INTERSECT, K::MINUS]) + pipes;
     let queries = operators.max(count(&[K::SELECT, K::VALUES]) + from_first_queries).max(count(&[K::UNNEST]));
     if queries > MAX_QUERIES {
-        let error = JobError::at(path, format!("too many queries in one SQL text ({queries}, at most {MAX_QUERIES})"));
-        return Err(error.hint("write constant rows as one VALUES list, or put them into a file"));
+        let message = format!("too many queries in one SQL text ({queries}, at most {MAX_QUERIES})");
+        return reject(message, "write constant rows as one VALUES list, or put them into a file");
     }
     Ok(())
 }
 
 /// Returns the deepest nesting of brackets. A `<` opens one only after the name of a composite type.
-fn measure_bracket_depth(tokens: &[Token]) -> usize {
+fn measure_bracket_depth(tokens: &[&Token]) -> usize {
     // The number of open angle brackets at the top level and inside each open bracket.
     let (mut open_angles, mut outer_angles) = (0_usize, Vec::new());
     let (mut depth, mut max_depth, mut previous) = (0_usize, 0, Keyword::NoKeyword);
-    for token in tokens {
+    for &token in tokens {
         match token {
             Token::LParen | Token::LBracket | Token::LBrace => {
                 outer_angles.push(std::mem::take(&mut open_angles));
@@ -163,9 +147,9 @@ impl BracketLevel {
 
 /// Returns an upper bound on the operator depth of any expression as written. The items of a list are siblings, so
 /// their depths do not add up. Expressions that one SELECT inlines into another are checked after planning.
-fn operator_depth(tokens: &[Token]) -> usize {
+fn operator_depth(tokens: &[&Token]) -> usize {
     let (mut outer_levels, mut level) = (Vec::new(), BracketLevel::default());
-    for (previous, token) in std::iter::once(&Token::EOF).chain(tokens).zip(tokens) {
+    for (previous, &token) in std::iter::once(&Token::EOF).chain(tokens.iter().copied()).zip(tokens) {
         match token {
             Token::LParen | Token::LBracket | Token::LBrace => {
                 level.count(previous, token);
@@ -245,10 +229,17 @@ fn is_operator(token: &Token) -> bool {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
+    use sqlparser::dialect::GenericDialect;
+    use sqlparser::tokenizer::Tokenizer;
+
     use super::*;
 
+    fn tokenize(sql: &str) -> Vec<TokenWithSpan> {
+        Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().unwrap()
+    }
+
     fn depth_of(sql: &str) -> usize {
-        operator_depth(&Tokenizer::new(&GenericDialect {}, sql).tokenize().unwrap())
+        operator_depth(&tokenize(sql).iter().map(|token| &token.token).collect::<Vec<_>>())
     }
 
     #[test]
@@ -276,9 +267,9 @@ mod tests {
     #[test]
     fn accepts_wide_queries_and_rejects_long_chains() {
         let wide: Vec<_> = (0..3000).map(|i| format!("a + {i} AS c{i}")).collect();
-        assert!(check(&format!("SELECT {} FROM t", wide.join(", ")), "prepare").is_ok());
-        assert!(check(&format!("a{}", " + 1".repeat(250)), "p").is_ok());
-        let error = check(&format!("a{}", " + 1".repeat(3000)), "p").unwrap_err();
+        assert!(check(&tokenize(&format!("SELECT {} FROM t", wide.join(", "))), 1).is_ok());
+        assert!(check(&tokenize(&format!("a{}", " + 1".repeat(250))), 1).is_ok());
+        let error = check(&tokenize(&format!("a{}", " + 1".repeat(3000))), 1).unwrap_err();
         assert_eq!(error.message, "too many operators in one SQL text (3000, at most 250)");
     }
 }

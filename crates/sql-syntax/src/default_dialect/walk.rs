@@ -1,7 +1,7 @@
 //! A type-erased traversal of the sqlparser syntax tree, shared by all visitors.
 //!
-//! sqlparser's traversal is generic over the visitor. Monomorphizing it for each one would account for half of this
-//! crate's compiled code.
+//! sqlparser's traversal is generic over the visitor. Monomorphizing it for each one would account for half of the
+//! planner's compiled code.
 
 use std::ops::ControlFlow;
 

@@ -1,138 +1,114 @@
-//! Syntax of model calls: `predict('m', …)` and `ML.PREDICT(MODEL m, …)`.
+//! Finds the model calls in a syntax tree, and checks their arguments.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use sheaf_errors::JobError;
 use sheaf_sql_spec::sql_models::ModelOutput;
-use sheaf_sql_spec::sql_tokens::{SqlTokens, TokenKind};
 use sheaf_table_spec::JobParam;
 use sheaf_table_spec::python::PythonCall;
+
+use crate::tree::{NodeKind, SyntaxNode};
 
 /// The maximum number of model calls in one statement. It bounds the size and the depth of the expansion.
 const MAX_MODEL_CALLS: usize = 100;
 /// The number of features that `ML.EXPLAIN_PREDICT` lists by default, as in BigQuery.
 const DEFAULT_TOP_FEATURES: u16 = 5;
 
-/// A call. Its ranges are indexes of tokens.
-pub struct ModelCall {
-    /// The whole call.
-    pub tokens: Range<usize>,
+/// A call.
+pub struct ModelCall<'a> {
+    /// The bytes of the whole call.
+    pub span: Range<usize>,
     /// The value that the call returns.
     pub output: ModelOutput,
     /// The model, as the SQL names it.
     pub reference: String,
-    /// The arguments after the model.
-    pub arguments: Vec<Range<usize>>,
+    /// The arguments after the model. That of a table function is the name of a table, or a query with its parentheses.
+    pub arguments: &'a [SyntaxNode],
     /// For `ML.EXPLAIN_PREDICT`, the number of features to list.
     pub top_features: Option<u16>,
 }
 
 /// Returns the calls of a statement, in the order in which they start.
-pub(crate) fn find_calls(
-    tokens: &SqlTokens<'_>,
+pub(super) fn find_calls<'a>(
+    tree: &'a SyntaxNode,
     params: &BTreeMap<String, JobParam>,
     functions: &BTreeMap<String, PythonCall>,
     path: &str,
-) -> Result<Vec<ModelCall>, JobError> {
+) -> Result<Vec<ModelCall<'a>>, JobError> {
     let mut calls = Vec::new();
-    for start in 0..tokens.count() {
-        if tokens.matches(start, "ml .") && tokens.matches(start + 3, "(") {
-            if !tokens.matches(start + 2, "predict") && !tokens.matches(start + 2, "explain_predict") {
-                let error = JobError::at(path, format!("ML.{} is not supported here", tokens.value(start + 2).to_uppercase()));
+    for node in tree.descendants() {
+        if node.kind == NodeKind::ModelTable {
+            if !matches!(node.name(), "predict" | "explain_predict") {
+                let error = JobError::at(path, format!("ML.{} is not supported here", node.name().to_uppercase()));
                 return Err(error.hint(
                     "any query can use ML.PREDICT and ML.EXPLAIN_PREDICT, and `sheaf sql` also runs ML.EVALUATE, ML.WEIGHTS, \
                      ML.CENTROIDS, ML.CONFUSION_MATRIX and ML.GLOBAL_EXPLAIN",
                 ));
             }
-            calls.push(parse_table_function(tokens, start, params, path)?);
-        } else if matches!(tokens.kind(start + 2), Some(TokenKind::Text | TokenKind::Parameter))
-            && let Some(output) = ModelOutput::ALL.into_iter().find(|output| tokens.matches(start, output.name()))
-            && output != ModelOutput::MlPredict
+            calls.push(ModelCall::from_table_function(node, params, path)?);
+        } else if node.kind == NodeKind::Call
+            && let Some(output) = ModelOutput::from_function(node.name())
             // A job's own function of the same name takes precedence.
             && !functions.contains_key(output.name())
-            && tokens.matches(start + 1, "(")
-            && let (Some(closer), Some(arguments)) = (tokens.closer(start + 1), tokens.split_list(start + 1))
-            && let Some((model, arguments)) = arguments.split_first()
+            && let Some(list) = node.child(NodeKind::Arguments)
+            && let Some((model, arguments)) = list.children.split_first()
+            && matches!(model.content().kind, NodeKind::String | NodeKind::Parameter)
         {
-            let reference = parse_reference(tokens, model.clone(), params, path)?;
-            calls.push(ModelCall {
-                tokens: start..closer + 1,
-                output,
-                reference,
-                arguments: arguments.to_vec(),
-                top_features: None,
-            });
+            let reference = resolve_model_name(model.content(), params, path)?;
+            calls.push(ModelCall { span: node.span.start..list.span.end, output, reference, arguments, top_features: None });
         }
         if calls.len() > MAX_MODEL_CALLS {
             let error = JobError::at(path, format!("the query has more than {MAX_MODEL_CALLS} model calls"));
             return Err(error.hint("call each model once in a subquery, and reuse its column"));
         }
     }
+    calls.sort_by_key(|call| call.span.start);
     Ok(calls)
 }
 
-/// Parses `ML.NAME(MODEL m [, TABLE t | (query)])`. The call's argument is the table's name, or the query with its
-/// parentheses.
-pub fn parse_table_function(
-    tokens: &SqlTokens<'_>,
-    start: usize,
-    params: &BTreeMap<String, JobParam>,
-    path: &str,
-) -> Result<ModelCall, JobError> {
-    let name = format!("ML.{}", tokens.value(start + 2).to_uppercase());
-    let usage = format!("write {name}(MODEL name, TABLE name) or {name}(MODEL name, (SELECT …))");
-    let malformed = || JobError::at(path, format!("the arguments of {name} are not valid")).hint(&usage);
-    let (closer, items) = tokens.closer(start + 3).zip(tokens.split_list(start + 3)).ok_or_else(malformed)?;
-    let (model, mut rest) =
-        items.split_first().filter(|(model, _)| tokens.matches(model.start, "model")).ok_or_else(malformed)?;
-    let mut top_features = tokens.matches(start + 2, "explain_predict").then_some(DEFAULT_TOP_FEATURES);
-    if let (Some(_), [_, settings]) = (top_features, rest)
-        && tokens.matches(settings.start, "struct (")
-        && tokens.matches(settings.start + 3, "as top_k_features ) )")
-    {
-        top_features = Some(tokens.value(settings.start + 2).parse().map_err(|_| malformed())?);
-        rest = &rest[..1];
-    }
-    let is_table = |item: &Range<usize>| {
-        let has_dots = (item.start + 2..item.end).step_by(2).all(|index| tokens.matches(index, "."));
-        tokens.matches(item.start, "table") && item.len().is_multiple_of(2) && has_dots
-    };
-    let input = match rest {
-        [] => None,
-        [table] if is_table(table) => Some(table.start + 1..table.end),
-        [query] if tokens.closer(query.start) == Some(query.end - 1) => Some(query.clone()),
-        [_] => return Err(malformed()),
-        _ => {
-            let error = JobError::at(path, format!("the STRUCT of settings of {name} is not supported"));
-            return Err(error.hint("for another threshold, compare the column `predicted_probability` of ML.PREDICT with it"));
+impl<'a> ModelCall<'a> {
+    /// Reads a [`NodeKind::ModelTable`], which must be `ML.NAME(MODEL m [, TABLE t | (query)])`.
+    pub fn from_table_function(node: &'a SyntaxNode, params: &BTreeMap<String, JobParam>, path: &str) -> Result<Self, JobError> {
+        let name = format!("ML.{}", node.name().to_uppercase());
+        let usage = format!("write {name}(MODEL name, TABLE name) or {name}(MODEL name, (SELECT …))");
+        let malformed = || JobError::at(path, format!("the arguments of {name} are not valid")).hint(&usage);
+        let list = node.child(NodeKind::Arguments).ok_or_else(malformed)?;
+        let (model, mut arguments) = list.children.split_first().ok_or_else(malformed)?;
+
+        let mut top_features = (node.name() == "explain_predict").then_some(DEFAULT_TOP_FEATURES);
+        if let (Some(_), [_, setting]) = (top_features, arguments)
+            && setting.kind == NodeKind::TopFeatures
+        {
+            top_features = Some(setting.name().parse().map_err(|_| malformed())?);
+            arguments = &arguments[..1];
         }
-    };
-    let reference = parse_reference(tokens, model.start + 1..model.end, params, path)?;
-    Ok(ModelCall {
-        tokens: start..closer + 1,
-        output: ModelOutput::MlPredict,
-        reference,
-        arguments: Vec::from_iter(input),
-        top_features,
-    })
+
+        // The expansion adds an alias of its own.
+        let is_name = |table: &SyntaxNode| matches!(table.children.as_slice(), [name] if name.kind == NodeKind::TableName);
+        match arguments {
+            [] => {}
+            [input] if input.kind == NodeKind::Subquery || (input.kind == NodeKind::Table && is_name(input)) => {}
+            [_] => return Err(malformed()),
+            _ => {
+                let error = JobError::at(path, format!("the STRUCT of settings of {name} is not supported"));
+                return Err(error.hint("for another threshold, compare the column `predicted_probability` of ML.PREDICT with it"));
+            }
+        }
+        let reference = resolve_model_name(model, params, path)?;
+        Ok(Self { span: node.span.clone(), output: ModelOutput::MlPredict, reference, arguments, top_features })
+    }
 }
 
-/// Returns the model reference in a string, a parameter, or a name such as `sales.churn@3`.
-pub fn parse_reference(
-    tokens: &SqlTokens<'_>,
-    range: Range<usize>,
-    params: &BTreeMap<String, JobParam>,
-    path: &str,
-) -> Result<String, JobError> {
-    let text = tokens.text(range.clone());
-    let reference: String = match (tokens.kind(range.start), params.get(&tokens.value(range.start))) {
-        (Some(TokenKind::Parameter), Some(JobParam::Text(value))) if range.len() == 1 => value.clone(),
-        (Some(TokenKind::Text | TokenKind::QuotedName), _) if range.len() == 1 => tokens.value(range.start),
-        _ => text.replace('`', ""),
+/// Returns the model reference in a [`NodeKind::String`] or a [`NodeKind::Parameter`].
+pub fn resolve_model_name(node: &SyntaxNode, params: &BTreeMap<String, JobParam>, path: &str) -> Result<String, JobError> {
+    let reference = match (node.kind, params.get(node.name())) {
+        (NodeKind::Parameter, Some(JobParam::Text(value))) => value.clone(),
+        (NodeKind::Parameter, _) => format!("${}", node.name()),
+        _ => node.name().to_owned(),
     };
     if reference.is_empty() || !reference.chars().all(|c| c.is_ascii_alphanumeric() || "@._-".contains(c)) {
-        let error = JobError::at(path, format!("`{text:.80}` is not a model reference"));
+        let error = JobError::at(path, format!("`{reference:.80}` is not a model reference"));
         return Err(error.hint("write NAME, NAME@VERSION or NAME@ALIAS, or a string parameter with such a value"));
     }
     Ok(reference)

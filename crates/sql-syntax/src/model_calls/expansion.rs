@@ -7,11 +7,13 @@ use sheaf_errors::JobError;
 use sheaf_errors::suggest::{format_name_list, suggest_name};
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::sql_models::{ModelOutput, SqlModel, SqlModels};
-use sheaf_sql_spec::sql_tokens::SqlTokens;
 use sheaf_table_spec::python::PythonCall;
 use sheaf_table_spec::{JobParam, SqlDialect, TableSpec};
 
-use crate::model_calls::calls::{ModelCall, find_calls};
+use super::calls::{ModelCall, find_calls};
+use crate::parser::is_listed;
+use crate::statement::parse_tree;
+use crate::tree::{NodeKind, SyntaxNode};
 
 /// The struct column that holds the predictions inside the expansion of `ML.PREDICT`.
 const SCORES: &str = "ml_predict_scores";
@@ -33,7 +35,8 @@ impl ModelCallScope<'_> {
         let views = tables.iter().filter_map(|table| Some((format!("tables.{}.sql", table.name), table.sql.as_deref()?)));
         let mut references = Vec::new();
         for (path, sql) in views.chain([(path.to_owned(), sql)]) {
-            let calls = find_calls(&SqlTokens::new(&SqlQuery::decode(sql)), self.params, self.functions, &path)?;
+            let Some(tree) = parse_tree(&SqlQuery::decode(sql)) else { continue };
+            let calls = find_calls(&tree, self.params, self.functions, &path)?;
             references.extend(calls.into_iter().map(|call| (path.clone(), call.reference)));
         }
         Ok(references)
@@ -52,25 +55,30 @@ impl ModelCallScope<'_> {
     /// Returns a stored query with its calls expanded. The text after a call keeps its line number.
     pub fn expand(&self, sql: &str, models: &SqlModels, path: &str) -> Result<String, JobError> {
         let query = SqlQuery::decode(sql);
-        let tokens = SqlTokens::new(&query);
-        let calls = find_calls(&tokens, self.params, self.functions, path)?;
-        let text = CallExpander { tokens, calls, models, path }.expand_bytes(0..query.text().len())?;
+        let Some(tree) = parse_tree(&query) else { return Ok(sql.to_owned()) };
+        let calls = find_calls(&tree, self.params, self.functions, path)?;
+        let expander = CallExpander { sql: query.text(), dialect: query.dialect(), tree: &tree, calls, models, path };
+        let text = expander.expand_bytes(0..query.text().len())?;
         Ok(query.with_text(text).encode())
     }
 }
 
 struct CallExpander<'a> {
-    tokens: SqlTokens<'a>,
-    calls: Vec<ModelCall>,
+    sql: &'a str,
+    dialect: SqlDialect,
+    tree: &'a SyntaxNode,
+    calls: Vec<ModelCall<'a>>,
     models: &'a SqlModels,
     path: &'a str,
 }
 
 impl CallExpander<'_> {
     fn expand_bytes(&self, range: Range<usize>) -> Result<String, JobError> {
-        let (sql, mut text, mut position) = (self.tokens.sql, String::new(), range.start);
+        let sql = self.sql;
+        let mut text = String::new();
+        let mut position = range.start;
         for call in &self.calls {
-            let bytes = self.tokens.bytes(call.tokens.clone());
+            let bytes = call.span.clone();
             if bytes.start >= position && bytes.end <= range.end {
                 let expansion = self.expand_call(call)?;
                 text.push_str(&sql[position..bytes.start]);
@@ -83,7 +91,7 @@ impl CallExpander<'_> {
         Ok(text)
     }
 
-    fn expand_call(&self, call: &ModelCall) -> Result<String, JobError> {
+    fn expand_call(&self, call: &ModelCall<'_>) -> Result<String, JobError> {
         let Some(model) = self.models.get(&call.reference) else {
             let error = JobError::at(self.path, format!("the query was not accepted with the model `{}`", call.reference));
             return Err(error.hint("a trained model keeps the models that its query calls; train it again to change them"));
@@ -100,13 +108,13 @@ impl CallExpander<'_> {
         }
     }
 
-    fn expand_table_function(&self, call: &ModelCall, model: &SqlModel) -> Result<String, JobError> {
+    fn expand_table_function(&self, call: &ModelCall<'_>, model: &SqlModel) -> Result<String, JobError> {
         let Some(input) = call.arguments.first() else {
             return Err(
                 JobError::at(self.path, "ML.PREDICT has no rows to score").hint("write ML.PREDICT(MODEL name, TABLE name)")
             );
         };
-        let dialect = self.tokens.dialect;
+        let dialect = self.dialect;
         let select = |column: &str, name: &str| format!("{} AS {}", self.access_field(column, name), dialect.quote(name));
         let mut fields: Vec<String> = model.list_ml_predict_columns().iter().map(|name| select(SCORES, name)).collect();
         fields.extend(self.select_centroids(model));
@@ -125,12 +133,12 @@ impl CallExpander<'_> {
         Ok(format!(
             "(SELECT {}, * EXCEPT ({struct_names}) FROM (SELECT {structs}, * FROM {} AS ml_input) AS ml_scored)",
             fields.join(", "),
-            self.expand_bytes(self.tokens.bytes(input.clone()))?
+            self.expand_bytes(input.span.clone())?
         ))
     }
 
     fn access_field(&self, column: &str, name: &str) -> String {
-        match self.tokens.dialect {
+        match self.dialect {
             SqlDialect::Sheaf => format!("{column}['{}']", name.replace('\'', "''")),
             SqlDialect::Spark => format!("{column}.{}", SqlDialect::Spark.quote(name)),
         }
@@ -139,52 +147,59 @@ impl CallExpander<'_> {
     /// Returns BigQuery's columns of a clustering model if the statement reads one of them. `*` alone keeps the columns
     /// that stored queries expect.
     fn select_centroids(&self, model: &SqlModel) -> Option<String> {
-        let tokens = &self.tokens;
-        let has_words = |words: &str| (0..tokens.count()).any(|index| tokens.matches(index, words));
-        let is_read = (has_words("centroid_id") || has_words("nearest_centroids_distance")) && !has_words("as centroid_id");
+        // A name in quotes has never selected them.
+        let columns = self
+            .tree
+            .descendants()
+            .filter(|node| matches!(node.kind, NodeKind::Name | NodeKind::Excluded | NodeKind::ColumnName));
+        let mut words = columns.flat_map(|column| column.text(self.sql).split('.')).map(str::trim);
+        let mut aliases = self.tree.descendants().filter(|node| matches!(node.kind, NodeKind::Item | NodeKind::NamedArgument));
+        let is_read = words.any(|word| is_listed("centroid_id nearest_centroids_distance", word))
+            && !aliases.any(|alias| alias.name().eq_ignore_ascii_case("centroid_id"));
         let is_clustering = model.outputs.get(1).is_some_and(|(name, _)| name == "distance");
         (is_read && is_clustering).then(|| {
             let id = format!("CAST({} AS BIGINT) + 1", self.access_field(SCORES, "predicted_cluster"));
             let distance = self.access_field(SCORES, "predicted_distance");
-            let list = if tokens.dialect == SqlDialect::Spark { "array" } else { "make_array" };
+            let list = if self.dialect == SqlDialect::Spark { "array" } else { "make_array" };
             let nearest = format!("{list}(named_struct('centroid_id', {id}, 'distance', {distance}))");
             format!("{id} AS centroid_id, {nearest} AS nearest_centroids_distance")
         })
     }
 
     /// Returns the expression for each of the model's inputs.
-    fn order_arguments(&self, call: &ModelCall, model: &SqlModel) -> Result<Vec<String>, JobError> {
-        let tokens = &self.tokens;
+    fn order_arguments(&self, call: &ModelCall<'_>, model: &SqlModel) -> Result<Vec<String>, JobError> {
         let inputs: BTreeSet<&str> = model.inputs.iter().map(|(name, _)| name.as_str()).collect();
         let by_lower_case: BTreeMap<String, &str> = inputs.iter().map(|name| (name.to_lowercase(), *name)).collect();
-        let (mut values, mut qualifier, mut unused) = (BTreeMap::<&str, String>::new(), None, None);
-        for argument in &call.arguments {
-            let is_wildcard = (argument.len() == 1 && tokens.matches(argument.start, "*"))
-                || (argument.len() == 3 && tokens.matches(argument.start + 1, ". *"));
-            if is_wildcard {
-                if qualifier.replace(tokens.text(argument.start..argument.end - 1)).is_some() {
+        let mut values = BTreeMap::<&str, String>::new();
+        let mut qualifier = None;
+        let mut unused = None;
+        for argument in call.arguments {
+            if argument.content().kind == NodeKind::Star
+                && let Some(table) = argument.text(self.sql).strip_suffix('*')
+            {
+                if qualifier.replace(table.trim_end()).is_some() {
                     return Err(JobError::at(self.path, "a model call has two wildcards").hint("write `*` for all tables"));
                 }
                 continue;
             }
-            let (name, value) = self.split_argument(argument.clone())?;
-            let folded = by_lower_case.get(&name.to_lowercase()).filter(|_| tokens.dialect == SqlDialect::Spark);
-            let Some(input) = inputs.get(name.as_str()).or(folded).copied() else {
+            let (name, value) = self.split_argument(argument)?;
+            let folded = by_lower_case.get(&name.to_lowercase()).filter(|_| self.dialect == SqlDialect::Spark);
+            let Some(input) = inputs.get(name).or(folded).copied() else {
                 unused = Some(name);
                 continue;
             };
-            if values.insert(input, self.expand_bytes(tokens.bytes(value))?).is_some() {
+            if values.insert(input, self.expand_bytes(value.span.clone())?).is_some() {
                 return Err(JobError::at(self.path, format!("`{input}` is passed to {} twice", model.version)).hint("remove one"));
             }
         }
         // Without a wildcard, a misspelled name is reported as a missing input. With one, it would go unnoticed.
         if let Some(name) = unused.filter(|_| qualifier.is_some()) {
             let error = JobError::at(self.path, format!("{} does not read `{name}`", model.version));
-            return Err(error.hint(suggest_name(&name, inputs.iter().copied(), "it reads")));
+            return Err(error.hint(suggest_name(name, inputs.iter().copied(), "it reads")));
         }
         let mut ordered = Vec::new();
         for (name, _) in &model.inputs {
-            let column = qualifier.map(|qualifier| format!("{qualifier}{}", tokens.dialect.quote(name)));
+            let column = qualifier.map(|qualifier| format!("{qualifier}{}", self.dialect.quote(name)));
             let Some(value) = values.remove(name.as_str()).or(column) else {
                 let error = JobError::at(self.path, format!("{} reads `{name}`, which the call does not pass", model.version));
                 return Err(error.hint(format!("pass {}, or `*`", format_name_list(inputs.iter().copied()))));
@@ -195,19 +210,12 @@ impl CallExpander<'_> {
     }
 
     /// Returns the name and the value of `name => value`, `value AS name` or a column.
-    fn split_argument(&self, argument: Range<usize>) -> Result<(String, Range<usize>), JobError> {
-        let (tokens, start, end) = (&self.tokens, argument.start, argument.end);
-        let is_column = !argument.len().is_multiple_of(2) && (start + 1..end).step_by(2).all(|index| tokens.matches(index, "."));
-        let named = if argument.len() > 3 && tokens.matches(start + 1, "= >") {
-            tokens.name(start).map(|name| (name, start + 3..end))
-        } else if argument.len() > 2 && tokens.matches(end - 2, "as") {
-            tokens.name(end - 1).map(|name| (name, start..end - 2))
-        } else {
-            tokens.name(end - 1).filter(|_| is_column).map(|name| (name, start..end))
-        };
-        named.ok_or_else(|| {
-            JobError::at(self.path, format!("the argument `{:.80}` of a model has no name", tokens.text(argument)))
-                .hint("arguments are matched to the model's columns by name; write `expression AS name`")
-        })
+    fn split_argument<'n>(&self, argument: &'n SyntaxNode) -> Result<(&'n str, &'n SyntaxNode), JobError> {
+        match (argument.content(), argument.children.first()) {
+            (named, Some(value)) if named.kind == NodeKind::NamedArgument => Ok((named.name(), value)),
+            (column, _) if column.kind == NodeKind::Name => Ok((column.name(), argument)),
+            _ => Err(JobError::at(self.path, format!("the argument `{:.80}` of a model has no name", argument.text(self.sql)))
+                .hint("arguments are matched to the model's columns by name; write `expression AS name`")),
+        }
     }
 }

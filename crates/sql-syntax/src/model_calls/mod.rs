@@ -1,4 +1,7 @@
 //! Model calls in SQL: `predict()`, and BigQuery ML's `ML.PREDICT`.
 
-pub mod calls;
-pub mod expansion;
+mod calls;
+mod expansion;
+
+pub use self::calls::{ModelCall, resolve_model_name};
+pub use self::expansion::ModelCallScope;

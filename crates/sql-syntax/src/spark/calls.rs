@@ -4,8 +4,8 @@ use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
 
 use super::Parser;
 use super::ast::{Call, Expr, ExprKind, Frame, FrameBound, Literal, SortKey, Window, WindowSpec};
-use super::lexer::TokenKind;
-use crate::syntax_tree::NodeKind;
+use crate::parser::TokenKind;
+use crate::tree::NodeKind;
 
 impl Parser<'_> {
     /// Parses the arguments and clauses that follow a function's name.
@@ -13,7 +13,7 @@ impl Parser<'_> {
         let mut call = Box::new(Call { name: name.to_lowercase(), ..Call::default() });
         let first = self.position;
         self.expect("(")?;
-        if !self.is_at(")") && !self.model_arguments(&call.name)? {
+        if !self.is_at(")") {
             self.arguments(&mut call)?;
         }
         call.ignores_nulls = self.eat("ignore nulls");

@@ -1,11 +1,12 @@
 //! Parses expressions, with Spark's operator precedence.
 
+use arrow_schema::DataType;
 use sheaf_sql_spec::error::{SqlResult, reject};
 
 use super::Parser;
 use super::ast::{Call, Expr, ExprKind, Like, Literal, Query};
-use super::lexer::TokenKind;
-use crate::syntax_tree::NodeKind;
+use crate::parser::TokenKind;
+use crate::tree::NodeKind;
 
 /// The maximum height of an expression tree.
 const MAX_HEIGHT: usize = 250;
@@ -36,16 +37,44 @@ impl Parser<'_> {
         if height > MAX_HEIGHT {
             return reject(format!("an expression chains more than {MAX_HEIGHT} operators"), "split it into several columns");
         }
-        self.max_height = self.max_height.max(height);
+        self.grammar.max_height = self.grammar.max_height.max(height);
+        self.mark_operator(start, &kind);
         let first_token = &self.tokens[self.tokens.partition_point(|token| token.span.start < start)];
         Ok(Expr { kind, span: start..self.end_offset(), height, settings: first_token.settings.clone() })
     }
 
+    /// Adds an expression to the syntax tree, unless the rule that has parsed it does so.
+    fn mark_operator(&mut self, start: usize, kind: &ExprKind) {
+        use ExprKind as E;
+        match kind {
+            E::Literal(_) | E::Name(_) | E::Star { .. } | E::Call(_) | E::Row(_) | E::Named(..) | E::Lambda(..) => {}
+            E::Subquery(_) => {}
+            E::Parameter(name) => self.mark_since(start, NodeKind::Parameter, std::slice::from_ref(name)),
+            E::Chain("AND", _) => self.mark_since(start, NodeKind::And, &[]),
+            E::Binary("=", ..) => self.mark_since(start, NodeKind::Equality, &[]),
+            _ => self.mark_since(start, NodeKind::Operator, &[]),
+        }
+    }
+
+    fn mark_literal(&mut self, start: usize, literal: &Literal) {
+        let (kind, names) = match literal {
+            Literal::Number(..) => (NodeKind::Number, vec![self.text_since(start).to_owned()]),
+            Literal::String(text) => (NodeKind::String, vec![text.clone()]),
+            Literal::Temporal(text, DataType::Date32) => (NodeKind::TypedString, vec!["date".to_owned(), text.clone()]),
+            // A time without a zone is no point in time.
+            Literal::Temporal(text, DataType::Timestamp(_, Some(_))) => {
+                (NodeKind::TypedString, vec!["timestamp".to_owned(), text.clone()])
+            }
+            _ => (NodeKind::Operator, Vec::new()),
+        };
+        self.mark_since(start, kind, &names);
+    }
+
     /// Parses a query in parentheses, and returns it with the height of its tallest expression.
     fn subquery(&mut self) -> SqlResult<(Box<Query>, usize)> {
-        let outer_height = std::mem::take(&mut self.max_height);
+        let outer_height = std::mem::take(&mut self.grammar.max_height);
         let query = self.marked(NodeKind::Subquery, Self::parenthesized_query)?;
-        Ok((query, std::mem::replace(&mut self.max_height, outer_height)))
+        Ok((query, std::mem::replace(&mut self.grammar.max_height, outer_height)))
     }
 
     fn chain(&mut self, operator: &'static str, operand: fn(&mut Self) -> SqlResult<Expr>) -> SqlResult<Expr> {
@@ -170,6 +199,7 @@ impl Parser<'_> {
     fn unary(&mut self) -> SqlResult<Expr> {
         let start = self.offset();
         let mut expr = if let Some(literal) = self.literal().map_err(|e| e.at(start))? {
+            self.mark_literal(start, &literal);
             self.node(start, ExprKind::Literal(literal))?
         } else if let Some(operator) = self.eat_any("- + ~") {
             let operand = self.nested(Self::unary)?;
@@ -192,6 +222,9 @@ impl Parser<'_> {
                     ExprKind::Subscript(value, Box::new(index))
                 }
             };
+            if matches!(kind, ExprKind::Name(_) | ExprKind::Call(_)) {
+                self.mark_since(start, NodeKind::Operator, &[]);
+            }
             expr = self.node(start, kind)?;
         }
         Ok(expr)
@@ -245,14 +278,17 @@ impl Parser<'_> {
             let (query, height) = self.subquery()?;
             return self.node_above(start, if is_exists { ExprKind::Exists(query) } else { ExprKind::Subquery(query) }, height);
         } else if self.is_at("(") {
-            let mut items = self.parenthesized_list(Self::argument)?;
+            let mut items = self.marked(NodeKind::Row, |parser| parser.parenthesized_list(Self::argument))?;
             if items.len() == 1 {
                 return Ok(items.remove(0));
             }
             ExprKind::Row(items)
+        } else if self.is_at_model_table() {
+            self.model_table()?;
+            return self.node(start, ExprKind::Call(Box::default()));
         } else if self.eat("case") {
             self.case()?
-        } else if self.is_any_at(0, "select from where") || !matches!(self.peek(0), TokenKind::Word(_) | TokenKind::Quoted(_)) {
+        } else if self.is_any_at(0, "select from where") || !self.is_name_at(0) {
             return Err(self.unexpected("an expression"));
         } else if self.is_at("cast (") || self.is_at("try_cast (") {
             let is_try = self.is_at("try_cast");

@@ -1,75 +1,78 @@
 //! The lexer of Spark SQL: backtick identifiers, strings with backslash escapes, and numbers with type suffixes.
 
-use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 
+use sheaf_errors::ErrorCode;
 use sheaf_sql_spec::error::{SqlError, SqlResult, reject, unsupported};
 use sheaf_sql_spec::spark_settings::SparkSettings;
-use sheaf_sql_spec::sql_tokens::SESSION_HINT;
+use sheaf_sql_spec::stored_form::SESSION_HINT;
 
-use crate::spark::quotes::unquote;
+use super::quotes::unquote;
+use crate::parser::{MAX_SQL_DEPTH, Token, TokenKind, check_length, match_parentheses};
 
 /// Longer symbols come before their prefixes. `>>` is two tokens, because it may close two types.
 const SYMBOLS: &str = "<=> <> <= << >= == => != !< !> -> :: || |> ( ) [ ] , . ; : + - * / % & | ^ ~ ! = < > @";
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum TokenKind {
-    /// A keyword or an identifier.
-    Word(String),
-    /// An identifier in backticks.
-    Quoted(String),
-    String(String),
-    /// The digits, and the suffix in upper case.
-    Number(String, String),
-    Parameter(String),
-    Symbol(&'static str),
-    End,
-}
-
-pub(super) struct Token {
-    pub kind: TokenKind,
-    pub span: Range<usize>,
-    pub settings: Arc<SparkSettings>,
-}
-
-/// Returns the tokens of `sql`, followed by [`TokenKind::End`]. Hints other than `SESSION` count as comments.
-pub(super) fn tokenize(sql: &str) -> SqlResult<Vec<Token>> {
-    let (mut tokens, mut rest) = (Vec::new(), sql.trim_start());
-    let mut settings = Arc::new(SparkSettings::default());
+/// Returns the tokens of `sql`, which starts with `settings`. Hints other than `SESSION` count as comments.
+pub(super) fn tokenize(sql: &str, settings: &SparkSettings) -> SqlResult<Rc<[Token]>> {
+    check_length(sql)?;
+    let mut tokens = Vec::new();
+    let mut settings = Arc::new(settings.clone());
+    // The settings before each parenthesis that is still open.
     let mut enclosing_settings = Vec::new();
-    while !rest.is_empty() {
+    let mut rest = sql.trim_start();
+    while let Some(first) = rest.chars().next() {
         let start = sql.len() - rest.len();
-        let length = if rest.starts_with("--") {
-            let is_end = |at: &usize| !(rest[..*at].ends_with('\\') && rest[*at..].starts_with('\n'));
-            rest.match_indices(['\n', '\r']).map(|(at, _)| at).find(is_end).unwrap_or(rest.len())
-        } else if rest.starts_with("/*") {
-            let length = measure_comment(rest).map_err(|e| e.at(start))?;
-            if rest.starts_with(SESSION_HINT) {
-                settings = Arc::new(apply_hint(&settings, &rest[..length]).map_err(|e| e.at(start))?);
-            }
-            length
-        } else {
-            let (kind, length) = read_token(rest).map_err(|e| e.at(start))?;
-            if matches!(kind, TokenKind::String(_) | TokenKind::Quoted(_)) {
-                check_no_variable(&rest[..length]).map_err(|e| e.at(start))?;
-            }
-            match kind {
-                TokenKind::Symbol("(") => enclosing_settings.push(Arc::clone(&settings)),
-                TokenKind::Symbol(")") => settings = enclosing_settings.pop().unwrap_or(settings),
-                _ => {}
-            }
-            tokens.push(Token { kind, span: start..start + length, settings: Arc::clone(&settings) });
-            length
-        };
+        let (kind, length) = read_next(rest, &mut settings).unwrap_or_else(|error| {
+            // A quote or a comment that is not closed extends to the end.
+            let is_stray = !first.is_alphabetic() && !matches!(first, '\'' | '"' | '`' | '/');
+            let invalid = TokenKind::Invalid(Box::new(error.with_code(ErrorCode::SyntaxError).at(start)));
+            (Some(invalid), if is_stray { first.len_utf8() } else { rest.len() })
+        });
+
+        match kind {
+            Some(TokenKind::Symbol("(")) if enclosing_settings.len() == MAX_SQL_DEPTH => return Err(too_deep().at(start)),
+            Some(TokenKind::Symbol("(")) => enclosing_settings.push(Arc::clone(&settings)),
+            Some(TokenKind::Symbol(")")) => settings = enclosing_settings.pop().unwrap_or(settings),
+            _ => {}
+        }
+        tokens.extend(kind.map(|kind| Token::new(kind, start..start + length, &settings)));
         rest = rest[length..].trim_start();
     }
-    tokens.push(Token { kind: TokenKind::End, span: sql.len()..sql.len(), settings });
-    Ok(tokens)
+    tokens.push(Token::new(TokenKind::End, sql.len()..sql.len(), &settings));
+    Ok(match_parentheses(tokens))
 }
 
-fn apply_hint(settings: &SparkSettings, comment: &str) -> SqlResult<SparkSettings> {
-    let usage = "write /*+ SESSION(ansi = false, time_zone = 'Europe/Paris') */";
-    settings.apply_hint(comment).ok_or_else(|| SqlError::new(format!("the hint `{comment:.100}` is not valid"), usage))
+/// Returns the first token of `text`, or `None` for a comment, and its length.
+fn read_next(text: &str, settings: &mut Arc<SparkSettings>) -> SqlResult<(Option<TokenKind>, usize)> {
+    if text.starts_with("--") {
+        let is_end = |at: &usize| !(text[..*at].ends_with('\\') && text[*at..].starts_with('\n'));
+        return Ok((None, text.match_indices(['\n', '\r']).map(|(at, _)| at).find(is_end).unwrap_or(text.len())));
+    }
+    if text.starts_with("/*") {
+        let length = measure_comment(text)?;
+        if text.starts_with(SESSION_HINT) {
+            *settings = Arc::new(settings.apply_hint(&text[..length])?);
+        }
+        return Ok((None, length));
+    }
+    read_token(text).map(|(kind, length)| (Some(kind), length))
+}
+
+/// Rejects the first token that no query or expression can have.
+pub(super) fn check_tokens(sql: &str, tokens: &[Token]) -> SqlResult<()> {
+    tokens.iter().try_for_each(|token| match &token.kind {
+        TokenKind::Invalid(error) => Err(SqlError::clone(error)),
+        TokenKind::String(_) | TokenKind::Quoted(_) => {
+            check_no_variable(&sql[token.span.clone()]).map_err(|e| e.with_code(ErrorCode::SyntaxError).at(token.span.start))
+        }
+        _ => Ok(()),
+    })
+}
+
+pub(super) fn too_deep() -> SqlError {
+    SqlError::new(format!("the SQL is nested more than {MAX_SQL_DEPTH} levels deep"), "move the inner parts into a WITH clause")
 }
 
 /// Rejects `${name}` in quotes, where Spark would substitute text.

@@ -1,11 +1,13 @@
 //! Parses literals and gives them Spark's types: `1` is an INT, `1.5` a DECIMAL(2,1) and `1e0` a DOUBLE.
 
 use arrow_schema::DataType;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::error::{SqlError, SqlResult, reject, unsupported};
+use sheaf_table_spec::SqlDialect;
 
 use super::ast::Literal;
-use super::lexer::TokenKind;
 use super::{Parser, types};
+use crate::parser::TokenKind;
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 
@@ -153,7 +155,8 @@ fn invalid_interval(text: &str) -> SqlError {
 /// Parses an interval in a string, such as `1 day 2 hours`.
 pub fn parse_interval(text: &str) -> SqlResult<Literal> {
     let parse = || -> Option<Literal> {
-        let mut parser = Parser::new(text).ok()?;
+        let sql = SqlQuery::new(SqlDialect::Spark, text);
+        let mut parser = super::open_checked(&sql).ok()?;
         parser.eat("interval");
         parser.peek_interval_part(0)?;
         let interval = parser.interval().ok()?;

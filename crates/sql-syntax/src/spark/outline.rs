@@ -3,8 +3,13 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::spark_settings::{SessionHints, SparkSettings};
+use sheaf_table_spec::SqlDialect;
+
 use super::ast::{ExprKind, FromStep, JoinCondition, QueryBody, Select, TableSource};
-use super::lexer::{TokenKind, tokenize};
+use super::lexer::tokenize;
+use crate::parser::{Token, TokenKind};
 
 /// The tables that a query reads, and the filters on them. Names are spelled as in the query.
 #[derive(Debug, Default)]
@@ -22,16 +27,16 @@ pub struct QueryOutline {
 pub struct TableFilter {
     /// The name and the alias of each table.
     pub tables: Vec<(String, String)>,
-    /// The `SESSION` hint, which may be empty, and the byte range of each conjunct that has no subquery and no random function.
-    pub predicates: Vec<(String, Range<usize>)>,
+    /// The settings and the byte range of each conjunct that has no subquery and no random function.
+    pub predicates: Vec<(SessionHints, Range<usize>)>,
     /// Whether the select list has a `*`.
     pub has_wildcard: bool,
 }
 
 impl QueryOutline {
-    /// Returns the outline of a query, or `None` if it has a syntax error.
-    pub fn parse(sql: &str) -> Option<Self> {
-        super::parse(sql).ok().map(|(_, outline)| outline)
+    /// Returns the outline of a query, or `None` if it has a syntax error or is in another dialect.
+    pub fn parse(sql: &SqlQuery) -> Option<Self> {
+        (sql.dialect() == SqlDialect::Spark).then(|| super::parse_query(sql))?.ok().map(|(_, outline)| outline)
     }
 
     pub(super) fn record_filters(&mut self, select: &Select) {
@@ -65,7 +70,7 @@ impl QueryOutline {
         let conjuncts = filter.conjuncts().into_iter();
         let predicates = conjuncts
             .filter(|predicate| !predicate.descendants().iter().any(|expr| reads_more(&expr.kind)))
-            .map(|predicate| (predicate.settings.to_hint().unwrap_or_default(), predicate.span.clone()))
+            .map(|predicate| (SessionHints::new(&predicate.settings), predicate.span.clone()))
             .collect();
         // The `*` of `count(*)` stands for no columns.
         let is_star = |kind: &ExprKind| matches!(kind, ExprKind::Star { .. });
@@ -91,19 +96,21 @@ pub struct ColumnDefinitions {
 }
 
 impl ColumnDefinitions {
-    /// Returns the definitions of a query, or `None` if it has a syntax error.
-    pub fn parse(sql: &str) -> Option<Self> {
-        let (query, _) = super::parse(sql).ok()?;
+    /// Returns the definitions of a query, or `None` if it has a syntax error or is in another dialect.
+    pub fn parse(written: &SqlQuery) -> Option<Self> {
+        let (query, _) = (written.dialect() == SqlDialect::Spark).then(|| super::parse_query(written))?.ok()?;
+        let sql = written.text();
+        let settings = written.session().settings();
         let select = match &query.body {
             // The select list of a grouped or distinct query may define its groups.
             QueryBody::Select(select) if select.group_by.is_empty() && !select.is_distinct => select,
-            _ => return Some(Self { items: Vec::new(), rest: normalize(sql)? }),
+            _ => return Some(Self { items: Vec::new(), rest: normalize(sql, settings)? }),
         };
         let (list, filter) = (&select.items_span, &select.filter_span);
-        let mut rest = normalize(&[&sql[..list.start], &sql[list.end..filter.start], &sql[filter.end..]].join(" "))?;
+        let mut rest = normalize(&[&sql[..list.start], &sql[list.end..filter.start], &sql[filter.end..]].join(" "), settings)?;
         let mut items = Vec::new();
         for item in &select.items {
-            let tokens = normalize(&sql[item.expr.span.clone()])?;
+            let tokens = normalize(&sql[item.expr.span.clone()], &SparkSettings::default())?;
             let names = match &item.expr.kind {
                 _ if !item.aliases.is_empty() => &item.aliases[..],
                 ExprKind::Name(parts) if parts.len() > 1 => &parts[parts.len() - 1..],
@@ -140,13 +147,13 @@ impl ColumnDefinitions {
     }
 }
 
-fn normalize(sql: &str) -> Option<Vec<TokenKind>> {
-    let lower = |kind: TokenKind| match kind {
-        TokenKind::Word(word) | TokenKind::Quoted(word) => TokenKind::Word(word.to_lowercase()),
-        other => other,
+fn normalize(sql: &str, settings: &SparkSettings) -> Option<Vec<TokenKind>> {
+    let with_settings = |token: &Token| {
+        let kind = match &token.kind {
+            TokenKind::Word(word) | TokenKind::Quoted(word) => TokenKind::Word(word.to_lowercase()),
+            other => other.clone(),
+        };
+        [TokenKind::String(SessionHints::new(&token.settings).spelling().to_owned()), kind]
     };
-    let tokens = tokenize(sql).ok()?.into_iter();
-    Some(
-        tokens.flat_map(|token| token.settings.to_hint().map(TokenKind::String).into_iter().chain([lower(token.kind)])).collect(),
-    )
+    Some(tokenize(sql, settings).ok()?.iter().flat_map(with_settings).collect())
 }

@@ -4,7 +4,7 @@ use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
 
 use super::Parser;
 use super::ast::{Expr, ExprKind, FromClause, Query, QueryBody, Select, SelectItem, SortKey, TableAlias, Window};
-use crate::syntax_tree::NodeKind;
+use crate::tree::NodeKind;
 
 /// The maximum number of grouping sets of one GROUP BY.
 const MAX_GROUPING_SETS: usize = 4096;
@@ -50,7 +50,8 @@ impl Parser<'_> {
         if self.eat("distribute by") {
             self.list(Self::expression)?;
         }
-        let is_sorted = self.eat("order by") || self.eat("sort by") || self.eat("cluster by");
+        let is_sorted =
+            self.marked(NodeKind::OrderBy, |parser| parser.eat("order by")) || self.eat("sort by") || self.eat("cluster by");
         let order_by: Vec<SortKey> = if is_sorted { self.list(Self::sort_key)? } else { Vec::new() };
         if let QueryBody::Select(select) = &mut body {
             select.windows.extend(self.marked(NodeKind::Clause, Self::named_windows)?);
@@ -61,7 +62,7 @@ impl Parser<'_> {
         Ok(Query { settings, is_recursive, ctes, body, order_by, limit, offset, is_frame: self.eat("for frame") })
     }
 
-    fn cte(&mut self) -> SqlResult<(TableAlias, Query)> {
+    pub(super) fn cte(&mut self) -> SqlResult<(TableAlias, Query)> {
         let first = self.position;
         let name = self.identifier()?;
         let columns = if self.is_at("(") && !self.is_query_at(1) { self.identifiers()? } else { Vec::new() };
@@ -69,7 +70,7 @@ impl Parser<'_> {
             return unsupported("MAX RECURSION LEVEL", "remove it; Sheaf's own limit applies");
         }
         self.eat("as");
-        self.outline.cte_names.push(name.clone());
+        self.grammar.outline.cte_names.push(name.clone());
         let query = self.parenthesized_query()?;
         self.mark(first, NodeKind::Cte, std::slice::from_ref(&name));
         Ok((TableAlias { name, columns }, *query))
@@ -94,19 +95,20 @@ impl Parser<'_> {
         }
         let first = self.position;
         let (start, mut select) = (self.offset(), Box::<Select>::default());
-        if self.is_at("values") || self.eat("table") {
+        let is_values = self.is_at("values");
+        if is_values || self.eat("table") {
             select.from = Some(FromClause { first: self.table()?, steps: Vec::new() });
         } else if self.eat("from") {
             select.from = Some(self.joined_tables()?);
         }
         if select.from.is_none() || self.is_at("select") {
             self.select(&mut select)?;
-            self.outline.record_filters(&select);
+            self.grammar.outline.record_filters(&select);
         } else {
             let expr = self.node(start, ExprKind::Star { target: Vec::new(), except: Vec::new() })?;
             select.items.push(SelectItem { expr, aliases: Vec::new() });
         }
-        self.mark(first, NodeKind::Select, &[]);
+        self.mark(first, NodeKind::Select, is_values.then(|| "values".to_owned()).as_slice());
         Ok(QueryBody::Select(select))
     }
 
@@ -133,7 +135,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    pub(super) fn select_item(&mut self) -> SqlResult<SelectItem> {
+    pub(crate) fn select_item(&mut self) -> SqlResult<SelectItem> {
         let first = self.position;
         let expr = self.expression()?;
         let has_alias = self.eat("as") || self.is_at_alias() || self.is_at("(");

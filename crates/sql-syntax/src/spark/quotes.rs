@@ -1,7 +1,7 @@
-//! Strings and quoted identifiers of Spark SQL, for the parsers of queries and of statements.
+//! Strings and quoted identifiers of Spark SQL.
 
 /// Returns the value and the length of the string or identifier that `text` starts with, if its quote is closed.
-pub fn unquote(text: &str) -> Option<(String, usize)> {
+pub(super) fn unquote(text: &str) -> Option<(String, usize)> {
     let mut rest = text.chars();
     let quote = rest.next()?;
     // Escapes denote UTF-16 code units, so two of them can form one character.

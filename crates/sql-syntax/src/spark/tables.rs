@@ -4,7 +4,7 @@ use sheaf_sql_spec::error::{SqlError, SqlResult, unsupported};
 
 use super::Parser;
 use super::ast::{FromClause, FromStep, Join, JoinCondition, Pivot, Table, TableAlias, TableSource, Unpivot};
-use crate::syntax_tree::NodeKind;
+use crate::tree::NodeKind;
 
 /// The spellings of each join type.
 const JOIN_TYPES: [(&str, &str); 13] = [
@@ -56,7 +56,7 @@ impl Parser<'_> {
         let condition = if is_natural {
             JoinCondition::Natural
         } else if self.eat("using") {
-            JoinCondition::Using(self.parenthesized_list(Self::identifier)?)
+            JoinCondition::Using(self.parenthesized_list(Self::column_name)?)
         } else {
             self.expression_after("on")?.map_or(JoinCondition::Absent, JoinCondition::On)
         };
@@ -74,15 +74,23 @@ impl Parser<'_> {
             TableSource::Joined(Box::new(tables))
         } else if self.eat("values") {
             TableSource::Values(self.marked(NodeKind::Values, |parser| parser.list(Self::expression))?)
+        } else if self.is_at_model_table() {
+            self.model_table()?;
+            TableSource::Function(Box::default())
         } else {
-            let parts = self.qualified_name()?;
+            let mut parts = vec![self.marked_identifier(NodeKind::NamePart)?];
+            while self.eat(".") {
+                parts.push(self.marked_identifier(NodeKind::NamePart)?);
+            }
             let name = parts.join(".");
             if self.is_at("(") {
                 TableSource::Function(self.call(&name)?)
             } else {
                 self.mark(first, NodeKind::TableName, &parts);
-                self.marked(NodeKind::Version, Self::table_version)?;
-                self.outline.table_names.push(name.clone());
+                if self.is_at_table_version() {
+                    self.table_version()?;
+                }
+                self.grammar.outline.table_names.push(name.clone());
                 TableSource::Named(name)
             }
         };
@@ -118,8 +126,12 @@ impl Parser<'_> {
         if !self.eat("as") && !self.is_at_alias() {
             return Ok(None);
         }
-        let name = self.identifier()?;
+        let name = self.marked_identifier(NodeKind::Alias)?;
         Ok(Some(TableAlias { name, columns: if self.is_at("(") { self.identifiers()? } else { Vec::new() } }))
+    }
+
+    fn column_name(&mut self) -> SqlResult<String> {
+        self.marked_identifier(NodeKind::ColumnName)
     }
 
     fn lateral_view(&mut self) -> SqlResult<FromStep> {
@@ -135,7 +147,7 @@ impl Parser<'_> {
         self.expect("(")?;
         let aggregates = self.list(Self::select_item)?;
         self.expect("for")?;
-        let columns = self.identifiers()?;
+        let columns = if self.is_at("(") { self.parenthesized_list(Self::column_name)? } else { vec![self.column_name()?] };
         self.expect("in")?;
         let values = self.parenthesized_list(Self::select_item)?;
         self.expect(")")?;

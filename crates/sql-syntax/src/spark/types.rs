@@ -6,7 +6,7 @@ use sheaf_sql_spec::spark_types::{list_of, map_of, map_types, struct_of, timesta
 use sheaf_table_spec::SqlDialect;
 
 use super::Parser;
-use super::lexer::TokenKind;
+use crate::parser::TokenKind;
 
 /// Returns the type without parameters that has this lower-case name.
 pub fn find_simple_type(name: &str) -> Option<DataType> {

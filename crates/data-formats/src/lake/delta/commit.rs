@@ -171,7 +171,7 @@ impl PendingCommit {
         } else {
             metrics.push(("numFiles", self.files.len() as u64));
             parameters["mode"] = json!(if is_append { "Append" } else { "Overwrite" });
-            options.replace_where.as_deref().map(|sql| SqlQuery::decode(sql).text().to_owned())
+            options.replace_where.as_deref().map(|sql| SqlQuery::decode(sql).as_written())
         };
         if let Some(predicate) = predicate {
             parameters["predicate"] = json!(predicate);

@@ -1,7 +1,7 @@
 //! Parser for tables that come from a connection: a table of a database or a catalog, or a database's query.
 
 use serde_json::{Value, json};
-use sheaf_table_spec::{SqlDialect, TableSpec};
+use sheaf_table_spec::TableSpec;
 
 use crate::file::reader::{JobFileReader, MapFields};
 
@@ -39,13 +39,7 @@ pub fn read_table(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, table:
 
     match (fields.get("table"), fields.get("query")) {
         (Some(node), None) => table.table = Some(reader.name(node, &fields.path_of("table"))?),
-        (None, Some(node)) => {
-            // The database parses the query, so the job's dialect does not apply.
-            let dialect = std::mem::replace(&mut reader.dialect, SqlDialect::Sheaf);
-            let query = reader.sql(node, &fields.path_of("query"));
-            reader.dialect = dialect;
-            table.query = Some(query?);
-        }
+        (None, Some(node)) => table.query = Some(reader.foreign_sql(node, &fields.path_of("query"))?),
         _ => {
             reader
                 .error_at(&fields.path_of("connection"), "`connection` requires exactly one of `table` and `query`")

@@ -11,7 +11,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, Operator, cast, lit};
 use sheaf_sql_core::traversal::TreeTraversal;
 
 use super::intervals::is_comparison;
-use crate::parser::number_literals::MAX_DIGITS;
+use crate::number_literals::MAX_DIGITS;
 
 /// Replaces each float literal that is compared with a decimal by the decimal with the same text.
 pub(super) fn rewrite_comparisons(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {

@@ -226,7 +226,7 @@ async fn plan_in_scope(mut scope: QueryScope, job: JobSql<'_>, query: &JobQuery,
         let (plan, ..) = plan_as_written(&scope, &view_registry, &view_sql, job.params, now_ns, &view.path).await?;
         scope.add_view(view, plan)?;
     }
-    Ok(plan_as_written(&scope, &view_registry, query.sql.text(), job.params, now_ns, "").await?.0)
+    Ok(plan_as_written(&scope, &view_registry, &query.sql, job.params, now_ns, "").await?.0)
 }
 
 /// Returns the SQL of the model's query and of the views before it, in the order of the job. `model_view` is the index

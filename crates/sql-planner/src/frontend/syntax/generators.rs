@@ -6,7 +6,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use sheaf_sql_syntax::default_dialect::syntax_nodes::function_call;
 
-use crate::parser::column_references::reads_columns;
+use crate::column_references::reads_columns;
 use crate::relations::join_groups::{cross_join, parenthesize};
 use crate::relations::series::{function_name, positional_arguments};
 

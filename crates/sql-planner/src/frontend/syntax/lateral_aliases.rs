@@ -8,7 +8,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Select, SelectItem};
 use super::SyntaxRejection;
 use super::columns::ColumnResolver;
 use super::copies::CopyBudget;
-use crate::parser::column_references::visit_columns;
+use crate::column_references::visit_columns;
 
 /// Replaces each use of an earlier alias by its expression.
 pub(super) fn inline(select: &mut Select, resolver: &ColumnResolver<'_>, budget: &mut CopyBudget) -> Result<(), SyntaxRejection> {

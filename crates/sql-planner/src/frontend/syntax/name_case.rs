@@ -12,9 +12,9 @@ use datafusion::sql::sqlparser::ast::{
     AccessExpr, ExcludeSelectItem, Expr, Ident, JoinConstraint, ObjectName, ObjectNamePart, OrderBy, OrderByKind, Query, Select,
     SelectItem, SetExpr, SetQuantifier, Statement, TableFactor, TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use sheaf_errors::JobError;
-use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::sql_tokens::SqlTokens;
 use sheaf_sql_syntax::default_dialect::walk::walk;
 use sheaf_table_spec::column_names::{is_same_ignoring_case, match_column, respell};
 
@@ -26,9 +26,10 @@ use super::wildcard::to_select_item;
 
 /// Returns whether a word of `sql` differs only in case from a column, or from another word.
 pub(in crate::frontend) fn may_apply(sql: &str, scope: &QueryScope) -> bool {
-    let query = SqlQuery::plain(sql);
-    let tokens = SqlTokens::new(&query);
-    let words: Vec<String> = (0..tokens.count()).filter_map(|index| tokens.name(index)).collect();
+    // SQL that has no tokens fails in any case.
+    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().unwrap_or_default();
+    let words: Vec<String> =
+        tokens.into_iter().filter_map(|token| if let Token::Word(word) = token { Some(word.value) } else { None }).collect();
     let spellings: HashMap<String, &String> = words.iter().map(|word| (word.to_lowercase(), word)).collect();
     let columns = scope.table_schemas.iter().flat_map(|(_, schema)| schema.fields()).map(|field| field.name());
     !scope.has_exact_names

@@ -1,4 +1,4 @@
-//! Syntax trees of the statements that define, change and list tables. Names have no quotes, and dots between their parts.
+//! Catalog statements: those that define, change and list tables. Names have no quotes, and dots between their parts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,8 +6,11 @@ use std::time::Duration;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::{CsvOptions, TableFormat};
 
+use super::table_change::TableChange;
+use crate::tree::SqlFragment;
+
 /// A statement that concerns the catalog.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub enum CatalogStatement {
     /// `CREATE DATABASE`, with the comment.
     CreateDatabase(CreateTarget, Option<String>),
@@ -20,11 +23,25 @@ pub enum CatalogStatement {
     /// `INSERT` or `TRUNCATE`.
     Insert(Box<InsertStatement>),
     /// `MERGE`, `UPDATE`, `DELETE` or `OPTIMIZE`.
-    Change,
+    Change(Box<TableChange>),
     /// `SHOW` or `DESCRIBE`.
     Show(ShowStatement),
     /// A change of the named Delta table that writes no rows.
     Maintain(String, TableMaintenance),
+}
+
+impl CatalogStatement {
+    /// Returns the name of the table or view that the statement creates, changes or drops.
+    pub fn target(&self) -> Option<&str> {
+        match self {
+            Self::CreateTable(target, _) | Self::CreateView(target, _) => Some(&target.name),
+            Self::Drop(removal) => (removal.kind != ObjectKind::Database).then_some(&removal.name),
+            Self::Insert(insertion) => Some(&insertion.table),
+            Self::Change(change) => Some(&change.table),
+            Self::Maintain(name, _) => Some(name),
+            Self::CreateDatabase(..) | Self::Show(_) => None,
+        }
+    }
 }
 
 /// A change of a Delta table that needs no job.
@@ -63,7 +80,7 @@ pub enum ExistingObjectRule {
 }
 
 /// The clauses of `CREATE TABLE`.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default)]
 pub struct TableDeclaration {
     /// The columns, unless the query or the files define them.
     pub columns: Vec<ColumnDeclaration>,
@@ -82,7 +99,7 @@ pub struct TableDeclaration {
     /// `TBLPROPERTIES`. Each has a value.
     pub properties: BTreeMap<String, Option<String>>,
     /// The query after `AS`.
-    pub query: Option<SqlQuery>,
+    pub query: Option<SqlFragment>,
 }
 
 /// A column of `CREATE TABLE`.
@@ -134,7 +151,7 @@ pub struct DropStatement {
 }
 
 /// `INSERT`, or `TRUNCATE`, which overwrites with no rows.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default)]
 pub struct InsertStatement {
     /// The name of the table.
     pub table: String,
@@ -148,10 +165,10 @@ pub struct InsertStatement {
     pub by_name: bool,
     /// Whether it has `WITH SCHEMA EVOLUTION`.
     pub evolves_schema: bool,
-    /// The SQL of the condition of `REPLACE WHERE`.
-    pub replace_where: Option<String>,
+    /// The condition of `REPLACE WHERE`.
+    pub replace_where: Option<SqlFragment>,
     /// The rows, or `None` for `TRUNCATE`.
-    pub query: Option<SqlQuery>,
+    pub query: Option<SqlFragment>,
 }
 
 /// `SHOW` or `DESCRIBE`.

@@ -1,0 +1,69 @@
+//! SQL scripts: splits text at its semicolons, and parses each statement.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use sheaf_errors::JobError;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::error::SqlResult;
+use sheaf_sql_spec::scanner::{scan, split_statements};
+use sheaf_sql_spec::spark_settings::SessionHints;
+use sheaf_sql_spec::sql_models::STATEMENT_PATH;
+use sheaf_table_spec::SqlDialect;
+
+use crate::parser::MAX_SQL_BYTES;
+use crate::references::list_references;
+use crate::statement::Statement;
+
+/// The maximum number of statements.
+const MAX_STATEMENTS: usize = 1_000;
+
+/// Returns the statements of a script, of which there is at least one. Each keeps its line and column in the script.
+pub fn parse_script(script: &SqlQuery) -> Result<Vec<Statement>, JobError> {
+    let parse = |sql: &SqlQuery| Statement::parse(sql).map_err(|error| sql.locate_error(error, STATEMENT_PATH));
+    let text = script.as_written();
+    let spans = split_statements(&text, script.dialect());
+    if spans.len() > MAX_STATEMENTS && text.len() <= MAX_SQL_BYTES {
+        let error = JobError::at(STATEMENT_PATH, format!("the script has more than {MAX_STATEMENTS} statements"));
+        return Err(error.hint("split it"));
+    }
+
+    // A single statement keeps its comments, unless the planner may not know them. The parser rejects a script that is empty or
+    // too long.
+    let has_hash_comment = |span: &Range<usize>| text[..span.start].contains('#') || text[span.end..].contains('#');
+    if script.text().len() > MAX_SQL_BYTES || (spans.len() <= 1 && !spans.iter().any(has_hash_comment)) {
+        return Ok(vec![parse(script)?]);
+    }
+
+    let mut statements = Vec::new();
+    let mut previous_end = 0;
+    for span in spans {
+        let comments = &text[previous_end..span.start];
+        previous_end = span.end;
+        let sql = isolate(&text, script.dialect(), comments, span).map_err(|error| error.into_job_error(STATEMENT_PATH))?;
+        statements.push(parse(&sql)?);
+    }
+    Ok(statements)
+}
+
+/// Returns a statement with white space in place of the text before it. `comments` is the text since the previous statement.
+fn isolate(script: &str, dialect: SqlDialect, comments: &str, span: Range<usize>) -> SqlResult<SqlQuery> {
+    // A hint before a semicolon belongs to the previous statement.
+    let mut session = SessionHints::default();
+    if dialect == SqlDialect::Spark {
+        let semicolons = scan(comments, dialect).filter(|lexeme| lexeme.text == ";");
+        session = session.followed_by(&comments[semicolons.last().map_or(0, |last| last.span.end)..])?;
+    }
+
+    let before = &script[..span.start];
+    let lines = "\n".repeat(before.matches('\n').count());
+    let column = before.chars().rev().take_while(|c| *c != '\n').count();
+    let columns = " ".repeat(if lines.is_empty() { column.saturating_sub(session.spelling().len()) } else { column });
+    Ok(SqlQuery::new(dialect, format!("{lines}{columns}{}", &script[span])).with_session(&session))
+}
+
+/// Returns the distinct files, directories, globs and URLs that a script reads as tables, as in `FROM 'sales.csv'`.
+pub fn find_paths(script: &[Statement]) -> BTreeSet<String> {
+    let references = script.iter().flat_map(|statement| list_references(&statement.tree, statement.sql.dialect()));
+    references.filter(|reference| reference.is_string).map(|reference| reference.name).collect()
+}
