@@ -6,29 +6,31 @@
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::datatypes::UInt64Type;
-use datafusion::common::Result;
+use datafusion::common::{Result, internal_datafusion_err};
+use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use sheaf_data_formats::columns::batches::max_batch_bytes;
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES, measure_rows};
-use sheaf_data_shards::sink::sort_by_hash_prefix;
 use sheaf_data_storage::stores::StoreRegistry;
 
 use super::bucket::external_error;
 use super::bucket_spill::{BucketBuffer, BucketRows};
 use super::commit_markers::CommitMarker;
-use super::external_sort::ExternalSort;
+use crate::sink::{RowOrdering, sort_by_hash_prefix};
 
 /// The output that a query writes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BucketOutput {
-    pub(crate) target: FragmentTarget,
-    pub(crate) columns: Vec<ColumnSpec>,
+pub struct BucketOutput {
+    /// The location and the layout of the fragments.
+    pub target: FragmentTarget,
+    /// The columns of the output.
+    pub columns: Vec<ColumnSpec>,
     /// The base-2 logarithm of the number of sort groups in a bucket.
-    pub(crate) partition_bits: u32,
+    pub partition_bits: u32,
     /// The most rows that are encoded at a time. It affects the bytes, so it must not follow the memory.
-    pub(crate) batch_rows: usize,
+    pub batch_rows: usize,
 }
 
 impl BucketOutput {
@@ -36,7 +38,7 @@ impl BucketOutput {
     pub(crate) async fn write(
         &self,
         stores: &StoreRegistry,
-        sort: &ExternalSort,
+        ordering: &RowOrdering,
         buffer: &mut BucketBuffer,
         groups: &[u32],
     ) -> Result<CommitMarker> {
@@ -48,24 +50,19 @@ impl BucketOutput {
                 BucketRows::InMemory(mut rows) => {
                     let routes = rows.remove_column(rows.num_columns() - 1);
                     let prefixes = routes.as_primitive::<UInt64Type>().values();
-                    sort_by_hash_prefix(&rows, prefixes, &sort.ordering).map_err(external_error)?
+                    sort_by_hash_prefix(&rows, prefixes, ordering).map_err(external_error)?
                 }
                 BucketRows::Spilled(segments) => {
-                    let mut merger = sort.sort(&segments).await?;
-                    let mut pending = Vec::new();
-                    let mut pending_bytes = 0;
-                    while let Some(rows) = merger.next_rows()? {
-                        pending_bytes += measure_rows(&rows.batch);
-                        pending.push(rows.batch);
-                        let row_count: usize = pending.iter().map(RecordBatch::num_rows).sum();
-                        if row_count > self.batch_rows || pending_bytes > max_batch_bytes(sort.schema.fields().len()) {
-                            let mut rows = concat_batches(&sort.schema, &std::mem::take(&mut pending))?;
-                            has_flushed |= self.push_full_batches(&mut writer, &mut rows).await?;
-                            pending_bytes = measure_rows(&rows);
-                            pending.push(rows);
+                    let mut sorted = buffer.sort_spilled(segments, ordering).await?;
+                    let mut pending: Option<RecordBatch> = None;
+                    while let Some(mut rows) = sorted.try_next().await? {
+                        if let Some(earlier) = pending {
+                            rows = concat_batches(rows.schema_ref(), [&earlier, &rows])?;
                         }
+                        has_flushed |= self.push_full_batches(&mut writer, &mut rows).await?;
+                        pending = Some(rows);
                     }
-                    concat_batches(&sort.schema, &pending)?
+                    pending.ok_or_else(|| internal_datafusion_err!("a spilled bucket has no rows"))?
                 }
             };
             has_flushed |= self.push_full_batches(&mut writer, &mut last_rows).await?;

@@ -1,4 +1,4 @@
-//! Fast decimal arithmetic in the arguments of an aggregation.
+//! Fast decimal arithmetic in projections and in the arguments of aggregates.
 //!
 //! Arrow scales and combines every pair of values with checked 128-bit multiplications. If the values of a batch fit in 64
 //! bits, each takes one instruction and cannot overflow.
@@ -16,7 +16,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::BinaryExpr;
 
 /// Replaces the decimal additions, subtractions and multiplications at the root of `expr`.
-pub(super) fn substitute_decimal_arithmetic(expr: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
+pub(crate) fn substitute_decimal_arithmetic(expr: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
     let is_arithmetic = |binary: &&BinaryExpr| matches!(binary.op(), Operator::Plus | Operator::Minus | Operator::Multiply);
     let Some(binary) = expr.downcast_ref::<BinaryExpr>().filter(is_arithmetic) else { return Ok(Arc::clone(expr)) };
     let field = expr.return_field(schema)?;
