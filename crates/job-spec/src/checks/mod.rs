@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_errors::JobError;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{JobParam, quote_identifier, quote_literal};
 
@@ -239,7 +239,7 @@ impl CheckPlanner<'_> {
         match self.sql.plan(&self.path, text, &self.schema.inputs(), self.params) {
             Ok(planned) if planned.ty == FeatureType::Bool => {}
             Ok(planned) => {
-                let text = SqlQuery::decode(text).text().to_owned();
+                let text = SqlQuery::decode(text).as_written();
                 let message = format!("`{text}` has type {}, but a boolean condition is required", planned.ty.name());
                 self.error(message, "write a comparison, for example amount > 0");
             }

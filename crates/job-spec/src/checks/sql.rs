@@ -6,7 +6,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 use sheaf_model_spec::parameter::{ParameterDefault, ParameterRange, define_parameter};
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, MAX, MIN, RowPredicate,
@@ -72,7 +72,7 @@ impl CheckArguments for SqlCheckArgs {
             planner.validate_predicate(&text);
             let predicate = SqlQuery::decode(&text);
             let condition = RowPredicate::Sql(predicate.enclose("NOT (", ")").encode());
-            let text = predicate.text().to_owned();
+            let text = predicate.as_written();
             return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), condition)]), move |counts| {
                 let violations = counts.violations.iter().sum();
                 CheckVerdict { violations, message: format!("`{text}` is false in {violations} of {} rows", counts.rows) }

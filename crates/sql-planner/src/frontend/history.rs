@@ -1,7 +1,7 @@
 //! Adapts the SQL of point-in-time features to the column types of their tables, and warns about time zones.
 //!
 //! The `point_in_time` section of a job file defines aggregates over the events that precede each row. It is compiled to a
-//! view, which is specialized here when the types are known. See [`sheaf_sql_syntax::history`].
+//! view, which is specialized here when the types are known. See [`sheaf_sql_spec::history`].
 
 use std::borrow::Cow;
 
@@ -13,16 +13,16 @@ use sheaf_data_formats::parquet_file::ParquetFile;
 use sheaf_data_formats::table::{OpenTable, TableFileStats};
 use sheaf_data_formats::types;
 use sheaf_errors::JobError;
-use sheaf_sql_syntax::SqlQuery;
-use sheaf_sql_syntax::history::SECTION;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::history::SECTION;
 use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::column_names::{match_column, respell};
 
 use super::catalog::QueryScope;
 
 /// Returns the SQL to plan for a view, and any warnings. Other views keep their SQL.
-pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
-    let Some(spec) = sql.point_in_time()? else { return Ok((Cow::Borrowed(sql.text()), Vec::new())) };
+pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Result<(Cow<'a, SqlQuery>, Vec<String>), JobError> {
+    let Some(spec) = sql.point_in_time()? else { return Ok((Cow::Borrowed(sql), Vec::new())) };
     let find_schema = |table: &str| scope.table_schemas.iter().find(|(name, _)| name == table).map(|(_, schema)| schema);
 
     // The generated SQL also defines the times and keys as aliases, which would add columns in another case.
@@ -38,7 +38,7 @@ pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Resu
         let column = match_column(column, schema.fields().iter().map(|field| field.name().as_str()), "").ok()??;
         Some(schema.field_with_name(column).ok()?.data_type().clone())
     })?;
-    Ok((Cow::Owned(specialized_view.sql), specialized_view.warnings))
+    Ok((Cow::Owned(SqlQuery::plain(specialized_view.sql)), specialized_view.warnings))
 }
 
 /// Returns warnings about time zones and local midnights in a job's `point_in_time` section, based on Parquet footers.

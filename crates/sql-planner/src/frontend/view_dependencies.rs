@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
-use sheaf_sql_spark::syntax::is_same_name;
-use sheaf_sql_spark::syntax::outline::QueryOutline;
-use sheaf_sql_syntax::SqlQuery;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_syntax::default_dialect::walk::walk;
+use sheaf_sql_syntax::spark::is_same_name;
+use sheaf_sql_syntax::spark::outline::QueryOutline;
 
 use super::{SqlView, parse};
-use crate::parser::walk::walk;
 
 /// Returns the views that a successfully planned query depends on, in their original order. A CTE with the name of a
 /// view counts as a use of that view.
@@ -31,7 +31,7 @@ pub fn view_dependencies(views: &[SqlView], sql: &SqlQuery) -> Vec<SqlView> {
 /// as case-sensitive. Returns no names if the SQL does not parse.
 fn referenced_names(sql: &SqlQuery, views: &[SqlView]) -> BTreeSet<String> {
     // Spark's dialect ignores case, so its names are spelled like the views that they match.
-    if let Some(outline) = sql.spark_text().and_then(QueryOutline::parse) {
+    if let Some(outline) = QueryOutline::parse(sql) {
         let is_read = |view: &&SqlView| outline.table_names.iter().any(|name| is_same_name(name, &view.name));
         return views.iter().filter(is_read).map(|view| view.name.clone()).collect();
     }

@@ -1,12 +1,13 @@
 //! Translates expressions: the dispatch over all kinds, and CASE, casts, subscripts and structs.
 
-use std::sync::Arc;
-
 use arrow::datatypes::{DataType, IntervalUnit};
-use sheaf_sql_functions::error::{SqlResult, reject, unsupported};
 use sheaf_sql_functions::values::cast::{can_cast, is_legacy_cast};
 use sheaf_sql_functions::values::intervals::{DAYS, is_interval};
 use sheaf_sql_functions::values::types::{VARIANT, contains_type, type_name};
+use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
+use sheaf_sql_spec::spark_settings::SparkSettings;
+use sheaf_sql_syntax::spark::ast::{Expr, ExprKind, Literal};
+use sheaf_sql_syntax::spark::is_listed;
 
 use super::conditionals::{case, test_null};
 use super::predicates::{compare, negate};
@@ -14,8 +15,6 @@ use super::row_identity::find_row_function;
 use super::scope::{Scope, Usage, access_field, unknown_column};
 use super::value::{Form, Value, check_width, reject_variant};
 use super::{Translator, arithmetic, calls};
-use crate::syntax::ast::{Expr, ExprKind, Literal};
-use crate::syntax::is_listed;
 
 impl Translator<'_> {
     pub(super) fn expr(&mut self, expr: &Expr, scope: Scope<'_>) -> SqlResult<Value> {
@@ -63,7 +62,7 @@ impl Translator<'_> {
         match kind {
             ExprKind::Literal(literal @ Literal::Temporal(text, target)) => {
                 // A malformed literal is an error in either mode.
-                let strict = Arc::new(self.settings.with_legacy(false));
+                let strict = SparkSettings { is_legacy: false, time_zone: self.settings.zone.name.clone() };
                 let value = self.descend(&strict, |this| this.cast(Value::string(text), target, /* is_try */ false))?;
                 Ok(Value { form: Form::Literal(literal.clone()), ..value })
             }

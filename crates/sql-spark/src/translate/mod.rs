@@ -33,13 +33,15 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::execution::SessionState;
-use sheaf_sql_functions::error::{SparkSqlError, SqlResult, reject};
 use sheaf_sql_functions::settings::SessionSettings;
+use sheaf_sql_spec::SqlQuery;
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
+use sheaf_sql_spec::spark_settings::SparkSettings;
+use sheaf_sql_syntax::spark::ast::ExprKind;
+use sheaf_sql_syntax::{MAX_SQL_BYTES, spark, with_stack};
 use sheaf_table_spec::quote_identifier;
 use twox_hash::XxHash64;
 
-use crate::syntax::ast::ExprKind;
-use crate::syntax::{self, MAX_SQL_BYTES};
 use queries::{OutputColumn, Rows};
 use scope::{Column, Scope, Usage};
 
@@ -79,10 +81,12 @@ pub struct TranslatedQuery {
     pub orders_by_values: bool,
 }
 
-/// Translates one Spark query, which is given without the dialect marker. `is_result` is false for a view.
-pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SparkSqlError> {
-    let (query, _) = syntax::parse(sql)?;
-    let mut translator = Translator { text_hash: XxHash64::oneshot(0, sql.as_bytes()), ..Translator::new(catalog, is_result) };
+/// Translates one Spark query. `is_result` is false for a view.
+pub fn translate(sql: &SqlQuery, catalog: &dyn SparkCatalog, is_result: bool) -> Result<TranslatedQuery, SqlError> {
+    let (query, _) = spark::parse_query(sql)?;
+    // The seed of a call is the hash of the query as it was written, plus the offset of the call in that.
+    let text_hash = XxHash64::oneshot(0, sql.as_written().as_bytes()).wrapping_add(sql.session().spelling().len() as u64);
+    let mut translator = Translator { text_hash, ..Translator::new(catalog, is_result) };
     for (name, _) in catalog.tables() {
         translator.cte_names.add(name);
     }
@@ -102,13 +106,13 @@ pub fn translate(sql: &str, catalog: &dyn SparkCatalog, is_result: bool) -> Resu
 /// Translates an expression over one row of a table. Returns its text, in which columns are not qualified, and the columns
 /// that the original names.
 pub fn translate_expression(
-    sql: &str,
+    sql: &SqlQuery,
     catalog: &dyn SparkCatalog,
     table: &str,
     schema: &Schema,
-) -> Result<(String, Vec<String>), SparkSqlError> {
+) -> Result<(String, Vec<String>), SqlError> {
     const HINT: &str = "this expression sees one row at a time; compute the value in `prepare` or in a view";
-    let expr = syntax::parse_expression(sql)?;
+    let expr = spark::parse_expression(sql)?;
     if expr
         .descendants()
         .iter()
@@ -135,8 +139,8 @@ pub fn translate_expression(
 }
 
 /// Returns the name that Spark gives to the column of an expression whose names have no qualifiers.
-pub fn name_expression(sql: &str) -> Result<String, SparkSqlError> {
-    Ok(column_names::output_name(&[], &syntax::parse_expression(sql)?))
+pub fn name_expression(sql: &SqlQuery) -> Result<String, SqlError> {
+    Ok(column_names::output_name(&[], &spark::parse_expression(sql)?))
 }
 
 struct Translator<'a> {
@@ -197,9 +201,11 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates a node of the syntax tree with its settings.
-    fn descend<T>(&mut self, settings: &Arc<SessionSettings>, step: impl FnOnce(&mut Self) -> T) -> T {
-        let enclosing = std::mem::replace(&mut self.settings, Arc::clone(settings));
-        let result = syntax::with_stack(|| step(self));
+    fn descend<T>(&mut self, stated: &SparkSettings, step: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
+        let is_unchanged = stated.is_legacy == self.settings.is_legacy && stated.time_zone == self.settings.zone.name;
+        let settings = if is_unchanged { Arc::clone(&self.settings) } else { Arc::new(SessionSettings::resolve(stated)?) };
+        let enclosing = std::mem::replace(&mut self.settings, settings);
+        let result = with_stack(|| step(self));
         self.settings = enclosing;
         result
     }
