@@ -87,6 +87,7 @@ class Windows(QueryCase):
         x = "CASE WHEN id = 1500 THEN CAST('inf' AS DOUBLE) ELSE x END"
         n = f"CASE id WHEN 2600 THEN {2**62} WHEN 2700 THEN {-(2**62)} ELSE n END"
         for window in ["ORDER BY id ROWS BETWEEN 30 PRECEDING AND 2 FOLLOWING", "PARTITION BY block ORDER BY id"]:
+            # The subquery avoids the upstream case `common_partition_key_with_and_without_alias`.
             rows = f"(SELECT *, id >> 9 AS block, {x} AS y, {n} AS m FROM events) r"
             self.assert_matches_duckdb(select_over(["sum(y)", "avg(y)", "sum(m)", "count(n)"], window, rows), SMALL)
 

@@ -106,3 +106,13 @@ SELECT DISTINCT k FROM (SELECT k, unnest([1, 2]) FROM (SELECT k FROM events GROU
 -- correct: 2; 3
 SELECT DISTINCT k FROM (SELECT g.k, y FROM (SELECT k FROM items GROUP BY k) AS g JOIN events ON g.k = events.k
 GROUP BY g.k, y);
+
+-- case: common_partition_key_with_and_without_alias
+-- Common subexpression elimination gives a shared window key an alias only in the calls that have none themselves, and a
+-- debug assertion of the physical planner then takes the keys to differ. Builds without debug assertions are correct.
+-- Upstream: the tracker was not searched
+-- workaround: tests/python/test_windows.py
+-- actual: error: all window expressions shall have the same sort keys
+-- correct: 3, 1; 4, 1
+SELECT sum(v + (1 + 1)) OVER (PARTITION BY v % 9 ORDER BY v), count(v) OVER (PARTITION BY v % 9 ORDER BY v)
+FROM (VALUES (1), (2)) AS t (v);
