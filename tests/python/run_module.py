@@ -4,6 +4,7 @@ Between the tests' own output, it writes events as lines of JSON: first all case
 result of each selected case. A case that lacks a tool raises `SkipTest`.
 """
 
+import atexit
 import faulthandler
 import gc
 import importlib
@@ -97,3 +98,10 @@ def main(module: str, *selected: str) -> None:
 
 if __name__ == "__main__":
     main(*sys.argv[1:])
+
+    # Skip the interpreter's teardown. PySpark's `SparkSession.__del__` runs after gRPC's threads have stopped, and
+    # waits forever if a call was still in flight.
+    atexit._run_exitfuncs()
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(0)
