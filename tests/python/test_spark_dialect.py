@@ -6,7 +6,7 @@ from pathlib import Path
 
 from spark_harness import SparkComparison, encode_value, is_close, list_topics, read_answers, read_cases
 
-SOURCES = Path(__file__).parents[2] / "crates/sql-spark/src"
+SOURCES = Path(__file__).parents[2] / "crates/sql-functions/src"
 # Only the translator and the planner write calls of these.
 INTERNAL_FUNCTIONS = {"subscript", "sort_key", "ordered_list", "ordered_listagg", "number_to_char"}
 # Spark has these only inside its ML operators, so the tests of `pyspark.ml` cover them.
@@ -16,8 +16,9 @@ INTERNAL_FUNCTIONS |= {"regexp_contains"}
 
 
 def list_functions():
-    """Returns the names and aliases in the crate's function tables."""
-    sources = "".join(path.read_text("utf-8") for path in SOURCES.rglob("*.rs"))
+    """Returns the names and aliases in the tables of Spark's functions."""
+    files = [path for path in SOURCES.rglob("*.rs") if "default_dialect" not in path.parts]
+    sources = "".join(path.read_text("utf-8") for path in files)
     tables = "".join(re.findall(r"\bFUNCTIONS: &\[(?:Scalar|Function)Entry.*?\];$", sources, re.DOTALL | re.MULTILINE))
     aliases = re.findall(r"\w+", " ".join(re.findall(r"\.aliased\(&\[(.*?)\]", tables, re.DOTALL)))
     return {*re.findall(r'"(\w+)\([^"]*\)"', tables), *aliases} - INTERNAL_FUNCTIONS
