@@ -90,12 +90,16 @@ class Statements(CatalogCase):
                MERGE INTO t USING u ON t.id = u.id
                WHEN MATCHED THEN UPDATE SET n = u.n WHEN NOT MATCHED THEN INSERT VALUES (u.id, u.n)""",
             "WITH s AS (SELECT max(n) AS n FROM t) UPDATE t SET n = n + (SELECT n FROM s) WHERE id < 4",
-            # It does not hide the target.
-            "WITH t AS (SELECT 2 AS id) DELETE FROM t WHERE id IN (SELECT id FROM t)",
+            "WITH s AS (SELECT 2 AS id) DELETE FROM t WHERE id IN (SELECT id FROM s)",
+            "WITH t AS (SELECT 7, 70) INSERT INTO t SELECT * FROM t",
         ]:
             rows = self.sql(f"USE {name}; {statement}; SELECT * FROM t", f"--dialect={dialect}")
             peer.execute(statement)
             self.assertCountEqual(rows, peer.sql("FROM t").fetchall(), statement)
+
+        hidden = "WITH t AS (SELECT * FROM t WHERE id = 1) DELETE FROM t"
+        self.assertRaises(duckdb.BinderException, peer.execute, hidden)
+        self.assert_fails(f"USE {name}; {hidden}", "`t` is a CTE", f"--dialect={dialect}")
 
     def test_ctes_before_a_change_leave_the_rows_of_duckdb(self):
         self.check_ctes("default")

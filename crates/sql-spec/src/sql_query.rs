@@ -138,11 +138,15 @@ impl SqlQuery {
         Some((before.matches('\n').count() + 1, before.chars().rev().take_while(|c| *c != '\n').count() + 1))
     }
 
-    /// Returns an error in this query, which is at `path`, with its position, as in `prepare[3:14]`.
+    /// Like [`Self::add_position`], except that a one-line ad-hoc query needs no position.
     pub fn locate_error(&self, error: SqlError, path: &str) -> JobError {
-        // A one-line ad-hoc query needs no position.
         let needs_position = path != STATEMENT_PATH || self.as_written().trim().contains('\n');
-        match self.find_position(&error).filter(|_| needs_position) {
+        if needs_position { self.add_position(error, path) } else { error.into_job_error(path) }
+    }
+
+    /// Returns an error in this query, which is at `path`, with its position, as in `prepare[3:14]`.
+    pub fn add_position(&self, error: SqlError, path: &str) -> JobError {
+        match self.find_position(&error) {
             Some((line, column)) => error.into_job_error(&format!("{path}[{line}:{column}]")),
             None => error.into_job_error(path),
         }

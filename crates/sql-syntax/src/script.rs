@@ -20,7 +20,6 @@ const MAX_STATEMENTS: usize = 1_000;
 
 /// Returns the statements of a script, of which there is at least one. Each keeps its line and column in the script.
 pub fn parse_script(script: &SqlQuery) -> Result<Vec<Statement>, JobError> {
-    let parse = |sql: &SqlQuery| Statement::parse(sql).map_err(|error| sql.locate_error(error, STATEMENT_PATH));
     let text = script.as_written();
     let spans = split_statements(&text, script.dialect());
     if spans.len() > MAX_STATEMENTS && text.len() <= MAX_SQL_BYTES {
@@ -32,7 +31,8 @@ pub fn parse_script(script: &SqlQuery) -> Result<Vec<Statement>, JobError> {
     // too long.
     let has_hash_comment = |span: &Range<usize>| text[..span.start].contains('#') || text[span.end..].contains('#');
     if script.text().len() > MAX_SQL_BYTES || (spans.len() <= 1 && !spans.iter().any(has_hash_comment)) {
-        return Ok(vec![parse(script)?]);
+        let statement = Statement::parse(script).map_err(|error| script.locate_error(error, STATEMENT_PATH))?;
+        return Ok(vec![statement]);
     }
 
     let mut statements = Vec::new();
@@ -41,7 +41,8 @@ pub fn parse_script(script: &SqlQuery) -> Result<Vec<Statement>, JobError> {
         let comments = &text[previous_end..span.start];
         previous_end = span.end;
         let sql = isolate(&text, script.dialect(), comments, span).map_err(|error| error.into_job_error(STATEMENT_PATH))?;
-        statements.push(parse(&sql)?);
+        // The position tells which statement is wrong.
+        statements.push(Statement::parse(&sql).map_err(|error| sql.add_position(error, STATEMENT_PATH))?);
     }
     Ok(statements)
 }

@@ -15,14 +15,17 @@ use std::ops::ControlFlow;
 
 use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
 use sqlparser::ast::{ExprWithAlias, Statement, VisitMut};
-use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser as SqlParser;
-use sqlparser::tokenizer::Token;
 
 use self::extensions::DefaultGrammar;
 pub(crate) use self::extensions::run;
 pub(crate) use self::tokens::Purpose;
 use crate::parser::{Parser, TokenKind, check_expanded};
+
+/// The first words of statements that are no queries. Any other word is more likely a misspelled SELECT.
+const STATEMENT_VERBS: &str = "alter analyze attach begin cache call comment commit copy create declare delete desc describe \
+     drop execute explain grant insert install load merge msck optimize pragma prepare replace reset revoke rollback set show \
+     start truncate uncache update use vacuum";
 
 /// Parses exactly one query, whose macros are expanded.
 pub fn parse_query(sql: &str) -> SqlResult<Statement> {
@@ -31,11 +34,12 @@ pub fn parse_query(sql: &str) -> SqlResult<Statement> {
         if parser.is_end_at(0) {
             return Err(SqlError::without_hint("the SQL is empty".to_owned()));
         }
-        // Any other word is more likely a misspelled SELECT.
-        let is_keyword =
-            matches!(Token::make_keyword(parser.peek_text()), Token::Word(word) if word.keyword != Keyword::NoKeyword);
-        if parser.find_verb() > 0 || (is_keyword && !parser.is_any_at(0, "select with from values value table")) {
+        if parser.is_any_at(parser.find_verb(), STATEMENT_VERBS) {
             return Err(parser.report_statement());
+        }
+        // sqlparser reads these as queries, but DataFusion does not.
+        if parser.is_any_at(0, "table value") {
+            return Err(parser.syntax_error("`SELECT`"));
         }
 
         let query = parser.delegate(SqlParser::parse_query)?;

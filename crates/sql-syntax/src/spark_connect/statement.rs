@@ -82,9 +82,10 @@ pub fn analyze_statement(sql: &SqlQuery) -> SqlResult<SessionStatement> {
     let statement = Statement::parse(sql)?;
     let root = find_printed_span(&statement);
     let nodes = list_bindings(&statement);
+    let has_query = statement.tree.child(NodeKind::Query).is_some();
     let action = match statement.kind {
         StatementKind::Query => SessionAction::Query,
-        StatementKind::Explain { analyzes: false, query } => SessionAction::Explain { query },
+        StatementKind::Explain { analyzes: false, query } if has_query => SessionAction::Explain { query },
         StatementKind::History { table, .. } => SessionAction::Describe { name: table, is_plain: false },
         StatementKind::Catalog(statement) => classify(*statement),
         StatementKind::CreateModel(_) => SessionAction::Other,

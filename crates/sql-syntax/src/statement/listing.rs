@@ -76,7 +76,8 @@ pub(super) fn parse_explain(parser: &mut Parser<'_, impl Grammar>) -> SqlResult<
     if parser.is_at_query() || parser.is_at("table") {
         parser.apply_query(DialectRule::Query)?;
     } else if parser.eat_any("describe desc").is_none() || !matches!(parse_describe(parser)?, StatementKind::History { .. }) {
-        return Ok(StatementKind::Unsupported);
+        // The planner rejects the statement by name.
+        parser.skip_until(&[]);
     }
     Ok(StatementKind::Explain { analyzes, query })
 }

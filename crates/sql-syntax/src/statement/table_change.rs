@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use sheaf_errors::ErrorCode;
 use sheaf_sql_spec::error::{SqlResult, reject};
 use sheaf_sql_spec::table_change::ChangeOperation;
 
@@ -73,6 +74,13 @@ pub enum ChangeAction {
 impl TableChange {
     /// Checks the rules that the grammar does not express.
     pub(super) fn check(&self) -> SqlResult<()> {
+        // Other systems would change the rows behind the CTE, or fail.
+        let ctes = self.with_clause.as_ref().map_or(&[][..], |clause| &clause.tree.children);
+        if ctes.iter().any(|cte| cte.name().to_lowercase() == self.table.to_lowercase()) {
+            let message = format!("`{}` is a CTE, but {} changes only tables", self.table, self.operation.name());
+            return reject(message, "give the CTE another name");
+        }
+
         let groups = [&self.matched, &self.source_only, &self.target_only];
         if groups.iter().any(|clauses| clauses.iter().rev().skip(1).any(|clause| clause.condition.is_none())) {
             return reject(
@@ -88,7 +96,7 @@ impl TableChange {
             tree.find(NodeKind::TableName).map(|table| table.names.join(".").to_lowercase()).collect()
         };
         let mut tables: HashSet<String> = trees.iter().copied().flat_map(list_tables).collect();
-        for cte in self.with_clause.iter().flat_map(|clause| clause.tree.children.iter().rev()) {
+        for cte in ctes.iter().rev() {
             if tables.contains(&cte.name().to_lowercase()) {
                 tables.extend(list_tables(cte));
                 trees.push(cte);
@@ -184,6 +192,9 @@ pub(super) fn parse(parser: &mut Parser<'_, impl Grammar>, operation: ChangeOper
         ChangeOperation::Optimize => None,
     };
     change.condition = parse_condition(parser, "where")?;
+    if action.is_some() && !parser.is_end_at(0) {
+        return Err(parser.unexpected("the end of the statement").with_code(ErrorCode::SyntaxError));
+    }
     change.target_only.extend(action.map(|action| ChangeClause { condition: change.condition.clone(), action }));
     Ok(change)
 }
@@ -202,7 +213,7 @@ fn parse_merge(parser: &mut Parser<'_, impl Grammar>, mut change: TableChange, a
         let is_matched = parser.eat("when matched");
         let has_target_row = is_matched || parser.eat("when not matched by source");
         if !has_target_row && !parser.eat("when not matched by target") && !parser.eat("when not matched") {
-            return Err(parser.unexpected("`WHEN MATCHED` or `WHEN NOT MATCHED`"));
+            return Err(parser.unexpected("`WHEN MATCHED` or `WHEN NOT MATCHED`").with_code(ErrorCode::SyntaxError));
         }
         let condition = parse_condition(parser, "and")?;
         parser.expect("then")?;

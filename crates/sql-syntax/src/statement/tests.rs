@@ -47,7 +47,8 @@ fn a_cte_hides_a_table_only_where_it_is_in_scope() {
             ("WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM r) SELECT * FROM r", ""),
             ("SELECT * FROM (WITH t AS (SELECT 1) SELECT * FROM t) AS x JOIN t ON true", "t"),
             ("WITH t AS (SELECT 1) SELECT (SELECT max(a) FROM t) FROM db.t WHERE a IN (SELECT a FROM `u v`)", "db.t u v"),
-            ("WITH t AS (SELECT * FROM u) DELETE FROM t WHERE a IN (SELECT a FROM t)", "u t!"),
+            ("WITH t AS (SELECT * FROM u) INSERT INTO t SELECT * FROM t", "u t!"),
+            ("WITH s AS (SELECT * FROM u) DELETE FROM t WHERE a IN (SELECT a FROM s)", "u t!"),
             ("WITH s AS (SELECT * FROM u) MERGE INTO t USING s ON t.a = s.a WHEN MATCHED THEN DELETE", "u t!"),
             ("WITH s AS (SELECT * FROM u) INSERT INTO t SELECT * FROM s, v", "u t! v"),
             ("UPDATE t SET a = (SELECT max(a) FROM u) WHERE EXISTS (SELECT 1 FROM v)", "t! u v"),
@@ -212,7 +213,9 @@ fn an_error_in_a_script_has_its_line_and_column() {
     assert_eq!(Vec::from_iter(find_paths(&statements)), ["a.csv"]);
 
     for dialect in DIALECTS {
-        assert_eq!(find_error(dialect, "DELETE FROM t WHERE a +").kind, ErrorKind::Coded(ErrorCode::SyntaxError));
+        for sql in ["DELETE FROM t WHERE a +", "UPDATE t SET a = 1 2", "MERGE INTO t USING s ON a b"] {
+            assert_eq!(find_error(dialect, sql).kind, ErrorKind::Coded(ErrorCode::SyntaxError), "{dialect:?}: {sql}");
+        }
     }
 }
 
