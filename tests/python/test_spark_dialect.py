@@ -6,7 +6,7 @@ from pathlib import Path
 
 from spark_harness import SparkComparison, encode_value, is_close, list_topics, read_answers, read_cases
 
-SOURCES = Path(__file__).parents[2] / "crates/sql-spark/src"
+SOURCES = Path(__file__).parents[2] / "crates/sql-functions/src"
 # Only the translator and the planner write calls of these.
 INTERNAL_FUNCTIONS = {"subscript", "sort_key", "ordered_list", "ordered_listagg", "number_to_char"}
 # Spark has these only inside its ML operators, so the tests of `pyspark.ml` cover them.
