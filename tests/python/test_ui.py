@@ -189,7 +189,8 @@ class Api(UiCase):
         spark = self.api.call("/sql", {"sql": "SET dialect = spark; SELECT 7 / 2 AS n"})
         self.assertEqual(spark["rows"]["items"], [["3.5"]])
         self.assertEqual(self.api.call("/sql", query | {"sql": "SELECT a FROM t WHERE a > 99"})["rows"]["total"], 0)
-        self.assertIn("sheaf sql", self.api.call("/sql", {"sql": "CREATE MODEL m AS SELECT 1"}, 400)["error"])
+        statement = "CREATE MODEL m OPTIONS (model_type = 'kmeans') AS SELECT 1 AS x"
+        self.assertIn("sheaf sql", self.api.call("/sql", {"sql": statement}, 400)["error"])
 
     def test_local_runs_print_links_and_show_drift(self):
         api = ApiClient.from_link(self.start_ui("--local"))
