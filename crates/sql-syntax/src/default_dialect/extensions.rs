@@ -309,7 +309,7 @@ impl Dialect for ExtendedDialect {
         Some(self.parse_model_syntax(inner)?.map_err(|error| ParserError::ParserError(error.message)))
     }
 
-    /// Reads a time travel clause. Its first word, which sqlparser has consumed, stands in for it as the table's alias.
+    /// Reads a time travel clause. sqlparser has consumed its first word as the table's alias, which is its placeholder.
     fn is_table_factor_alias(&self, explicit: bool, keyword: &Keyword, inner: &mut SqlParser<'_>) -> bool {
         let mut parser = self.open(inner);
         let key = parser.position - 1;

@@ -92,7 +92,7 @@ impl TreeBuilder<'_> {
         self.text.locate(span).map_or(0..0, |position| self.text.tokens[position].span.clone())
     }
 
-    /// Returns the node of the extension for which a name stands in.
+    /// Returns the node of the syntax extension that has this placeholder name.
     fn take_extension(&self, stand_in: &Ident) -> Option<SyntaxNode> {
         self.text.extensions.borrow_mut().remove(&self.text.locate_name(stand_in)?)
     }

@@ -62,7 +62,7 @@ pub fn parse_expression(sql: &str) -> SqlResult<ExprWithAlias> {
     })
 }
 
-/// Turns the custom operators that stand in for other syntax into the nodes that the planner knows.
+/// Replaces the placeholder operators of syntax extensions by the nodes that the planner knows.
 fn finish<T: VisitMut>(parser: &Parser<'_, DefaultGrammar<'_, '_>>, mut parsed: T) -> SqlResult<T> {
     check_expanded(parser.grammar.text.extensions.borrow().values())?;
     let ControlFlow::Continue(()) = walk::visit_expressions::<Infallible>(&mut parsed, |expr| {
