@@ -22,7 +22,7 @@ use sheaf_sql_functions::default_dialect::catalog::SqlFunctionInfo;
 use sheaf_sql_planner::session::list_functions;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::table_change::ChangeCounts;
-use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::SqlStatement;
 use sheaf_sql_syntax::script::parse_script;
 use sheaf_table_spec::SqlDialect;
 use tonic::{Status, Streaming};
@@ -296,16 +296,16 @@ fn shows_all_results(args: &SqlArgs) -> bool {
 }
 
 /// Rejects a script before it runs if the output could not hold all its rows.
-fn check_results(args: &SqlArgs, script: &[Statement]) -> Result<(), CommandError> {
+fn check_results(args: &SqlArgs, script: &[SqlStatement]) -> Result<(), CommandError> {
     let Some(last) = find_last_result(script) else { return Ok(()) };
-    if shows_all_results(args) || !script[..last].iter().any(Statement::is_query) {
+    if shows_all_results(args) || !script[..last].iter().any(SqlStatement::is_query) {
         return Ok(());
     }
     let remedy = "keep one query, after any CREATE MODEL, or print all results as tables";
     Err(CommandError::usage(format!("more than one SQL statement returns rows, but this output holds one result; {remedy}")))
 }
 
-fn find_last_result(script: &[Statement]) -> Option<usize> {
+fn find_last_result(script: &[SqlStatement]) -> Option<usize> {
     script.iter().rposition(has_result)
 }
 
@@ -322,7 +322,7 @@ impl ScriptRunner<'_> {
     async fn run(
         &self,
         mut session: SqlSession,
-        script: Vec<Statement>,
+        script: Vec<SqlStatement>,
         writer: &mut ResultWriter,
         connect: impl AsyncFn() -> Result<RemoteCluster, CommandError>,
     ) -> Result<QueryOutcome, CommandError> {

@@ -8,7 +8,7 @@ use sheaf_job_spec::file::parse_query_param;
 use sheaf_proto::v1;
 use sheaf_sql_syntax::script::find_paths;
 use sheaf_sql_syntax::statement::catalog::CatalogStatement;
-use sheaf_sql_syntax::{Statement, StatementKind};
+use sheaf_sql_syntax::{SqlStatement, StatementKind};
 use sheaf_table_spec::{JobParam, TableSpec};
 
 use super::python::{CodeSnapshot, pin_job};
@@ -33,7 +33,7 @@ pub struct QueryCatalog {
 
 impl QueryCatalog {
     /// Reads the flags, and the job file if there is one. `text` is the SQL of `script`.
-    pub async fn load(args: &SqlArgs, text: &str, script: &[Statement]) -> Result<Self, CommandError> {
+    pub async fn load(args: &SqlArgs, text: &str, script: &[SqlStatement]) -> Result<Self, CommandError> {
         let mut catalog = Self::load_tables(args, text, script).await?;
         let path_tables = list_path_tables(script, &catalog.table_names, &args.csv)?;
         catalog.named_paths.extend(setup::absolute_tables(&args.table)?.into_iter().map(|(_, path)| path));
@@ -51,7 +51,7 @@ impl QueryCatalog {
         Ok(catalog)
     }
 
-    async fn load_tables(args: &SqlArgs, text: &str, script: &[Statement]) -> Result<Self, CommandError> {
+    async fn load_tables(args: &SqlArgs, text: &str, script: &[SqlStatement]) -> Result<Self, CommandError> {
         let mut roots = args.allow_root.clone();
         let Some(file) = &args.job else {
             let job = read_flags(args, script)?;
@@ -91,7 +91,11 @@ pub fn table_from_flag((name, path): (String, String), csv_args: &CsvArgs) -> Ta
 
 /// Returns a table for each path of a script, as `--table PATH=PATH` would declare it. A string that is one of the `declared`
 /// names is no path, nor is a plain word that names no file.
-pub fn list_path_tables(script: &[Statement], declared: &[String], csv_args: &CsvArgs) -> Result<Vec<TableSpec>, CommandError> {
+pub fn list_path_tables(
+    script: &[SqlStatement],
+    declared: &[String],
+    csv_args: &CsvArgs,
+) -> Result<Vec<TableSpec>, CommandError> {
     let mut paths = find_paths(script);
     paths.retain(|path| !declared.contains(path) && (path.contains(['.', '/', '*', '?', '[']) || Path::new(path).exists()));
     let to_table = |path: String| {
@@ -112,14 +116,14 @@ pub fn mentions(sql: &str, name: &str) -> bool {
 }
 
 /// Returns whether a script writes rows to a table.
-fn writes_rows(script: &[Statement]) -> bool {
+fn writes_rows(script: &[SqlStatement]) -> bool {
     script.iter().any(|statement| {
         let StatementKind::Catalog(statement) = &statement.kind else { return false };
         matches!(**statement, CatalogStatement::CreateTable(..) | CatalogStatement::Insert(_) | CatalogStatement::Change(_))
     })
 }
 
-fn read_flags(args: &SqlArgs, script: &[Statement]) -> Result<Job, CommandError> {
+fn read_flags(args: &SqlArgs, script: &[SqlStatement]) -> Result<Job, CommandError> {
     let mut job = Job::named("statement");
     job.tables = setup::absolute_tables(&args.table)?.into_iter().map(|table| table_from_flag(table, &args.csv)).collect();
     for (name, value) in &args.set {

@@ -17,7 +17,7 @@ use sheaf_proto::v1;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_sql_spec::sql_models::STATEMENT_PATH;
 use sheaf_sql_syntax::statement::catalog::ExistingObjectRule;
-use sheaf_sql_syntax::{Statement, StatementKind};
+use sheaf_sql_syntax::{SqlStatement, StatementKind};
 use sheaf_table_spec::column_names::match_column;
 use sheaf_table_spec::feature_type::FeatureType;
 use sheaf_table_spec::{SqlDialect, TableSpec};
@@ -34,7 +34,7 @@ use crate::watch::interrupted;
 /// A statement that runs jobs.
 pub struct ModelStatement {
     request: v1::RunQueryRequest,
-    statement: Statement,
+    statement: SqlStatement,
     /// A job that has only the statement's tables, parameters and functions.
     base: Job,
     creation: Option<CreateModel>,
@@ -48,7 +48,7 @@ pub fn statement_error(error: JobError) -> CommandError {
 
 impl ModelStatement {
     /// Returns `None` for a statement that needs no model. `request` is the one that would run it.
-    pub fn bind(statement: &Statement, request: &v1::RunQueryRequest, quiet: bool) -> Result<Option<Self>, CommandError> {
+    pub fn bind(statement: &SqlStatement, request: &v1::RunQueryRequest, quiet: bool) -> Result<Option<Self>, CommandError> {
         let mut base = Job::named("statement");
         base.tables = serde_json::from_slice(request.tables.as_bytes()).map_err(ExecutionError::internal)?;
         base.params = serde_json::from_slice(request.params.as_bytes()).map_err(ExecutionError::internal)?;
@@ -108,7 +108,7 @@ impl ModelStatement {
                 ReportFunction::GlobalExplain => inspect::select_attributions(&version, record.job, &mut self.base),
             };
             let sql = call.replace(&self.statement.sql, result, &mut self.base);
-            self.statement = Statement::parse(&sql).map_err(|error| statement_error(error.into_job_error(STATEMENT_PATH)))?;
+            self.statement = SqlStatement::parse(&sql).map_err(|error| statement_error(error.into_job_error(STATEMENT_PATH)))?;
         }
         Ok(())
     }

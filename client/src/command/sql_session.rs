@@ -9,7 +9,7 @@ use sheaf_sql_syntax::references::{is_same_name, list_references, qualify_refere
 use sheaf_sql_syntax::statement::catalog::{CatalogStatement, CreateTarget, ExistingObjectRule, ObjectKind, ShowStatement};
 use sheaf_sql_syntax::statement::session::SessionCommand;
 use sheaf_sql_syntax::tree::{NodeKind, SyntaxNode};
-use sheaf_sql_syntax::{Statement, StatementKind};
+use sheaf_sql_syntax::{SqlStatement, StatementKind};
 use sheaf_table_spec::{TableSpec, quote_identifier};
 
 use super::print_warning;
@@ -21,7 +21,7 @@ use crate::error::CommandError;
 const OVERWRITE_MODE: &str = "spark.sql.sources.partitionOverwriteMode";
 
 /// Returns whether a statement returns rows.
-pub fn has_result(statement: &Statement) -> bool {
+pub fn has_result(statement: &SqlStatement) -> bool {
     statement.is_query() || matches!(statement.kind, StatementKind::CreateModel(_))
 }
 
@@ -46,7 +46,7 @@ impl SqlSession {
     /// Starts a session without views.
     pub fn new(
         request: v1::RunQueryRequest,
-        statements: &[Statement],
+        statements: &[SqlStatement],
         catalog: Job,
         table_names: Vec<String>,
         quiet: bool,
@@ -66,7 +66,7 @@ impl SqlSession {
     /// Applies a statement, or returns the request that does. That of a change has an idempotency key.
     pub async fn apply(
         &mut self,
-        statement: &Statement,
+        statement: &SqlStatement,
         client: &QueryClient,
     ) -> Result<Option<v1::RunQueryRequest>, CommandError> {
         let mut request = self.build_request(&statement.sql);
@@ -115,7 +115,7 @@ impl SqlSession {
     }
 
     /// Returns whether a view uses or replaces something that ends with the script, or only names values for its queries.
-    fn needs_session(&self, name: &str, statement: &Statement) -> bool {
+    fn needs_session(&self, name: &str, statement: &SqlStatement) -> bool {
         let references = list_references(&statement.tree, statement.sql.dialect());
         let is_own_function = |call: &SyntaxNode| self.catalog.functions.keys().any(|name| name.to_lowercase() == call.name());
         // Release 0.4.0 stored no views, and its scripts must remain repeatable. They all have a result.

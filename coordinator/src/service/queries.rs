@@ -23,7 +23,7 @@ use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::sql_models::SqlModels;
 use sheaf_sql_syntax::model_calls::ModelCallScope;
 use sheaf_sql_syntax::statement::catalog::CatalogStatement;
-use sheaf_sql_syntax::{Statement, StatementKind};
+use sheaf_sql_syntax::{SqlStatement, StatementKind};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -157,16 +157,16 @@ impl DecodedQuery {
         let partitions = (partitions > 0).then(|| (partitions as usize).min(MAX_PARTITIONS));
 
         let written = SqlQuery::decode(&sql);
-        let parsed = Statement::parse(&written).map_err(|error| written.locate_error(error, JOB_PATH));
+        let parsed = SqlStatement::parse(&written).map_err(|error| written.locate_error(error, JOB_PATH));
         let mut explain_mode = None;
         let mut statement = None;
         match &parsed {
-            Ok(Statement { kind: StatementKind::Explain { analyzes, query }, .. }) => {
+            Ok(SqlStatement { kind: StatementKind::Explain { analyzes, query }, .. }) => {
                 explain_mode = Some(if *analyzes { ExplainMode::Analyze } else { ExplainMode::Plan });
                 sql = written.with_text(query.clone()).encode();
             }
             // A change needs an idempotency key. The planner rejects anything else that is no query.
-            Ok(parsed @ Statement { kind: StatementKind::Catalog(kind), .. })
+            Ok(parsed @ SqlStatement { kind: StatementKind::Catalog(kind), .. })
                 if !explain && (parsed.is_query() || !key.is_empty()) =>
             {
                 let job = Job { name: "sql".to_owned(), ..code.clone() };

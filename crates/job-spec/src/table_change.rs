@@ -3,7 +3,7 @@
 use sheaf_errors::JobError;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::table_change::find_table;
-use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::SqlStatement;
 use sheaf_sql_syntax::statement::table_change::TableChange;
 use sheaf_table_spec::{SchemaMode, WriteMode, WriteOptions};
 
@@ -30,14 +30,14 @@ impl Job {
     pub fn changes_table(&self) -> bool {
         self.prepare
             .as_deref()
-            .is_some_and(|sql| Statement::parse(&SqlQuery::decode(sql)).is_ok_and(|parsed| parsed.as_change().is_some()))
+            .is_some_and(|sql| SqlStatement::parse(&SqlQuery::decode(sql)).is_ok_and(|parsed| parsed.as_change().is_some()))
     }
 
     /// Makes the table that `prepare` changes the job's output, so that all checks of outputs apply to it. Returns the
     /// statement if it is such a change.
     pub fn bind_changed_table(&mut self) -> Result<Option<TableChange>, JobError> {
         let Some(sql) = self.prepare.as_deref().map(SqlQuery::decode) else { return Ok(None) };
-        let statement = match Statement::parse(&sql) {
+        let statement = match SqlStatement::parse(&sql) {
             Ok(statement) => statement,
             // Any other job needs a query, whose errors the planner reports together with those of the other sections.
             Err(error) if self.only_writes() => return Err(sql.locate_error(error, "prepare")),

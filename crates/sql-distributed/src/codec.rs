@@ -36,7 +36,7 @@ use sheaf_sql_operators::workarounds::reset_equivalence_properties::ResetEquival
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::bundles::{BatchLayout, BundleExec};
 
-use crate::summary::{ApplySummaryExec, SummarizeExec, Summary, SummaryUse};
+use crate::summary::{ApplySummaryExec, KeySummary, SummarizeExec, SummaryUse};
 use crate::workarounds::deep_plans::PieceConverter;
 use crate::workarounds::join_barrier::JoinBarrierExec;
 use crate::workarounds::plan_roundtrip_check;
@@ -64,7 +64,7 @@ enum EncodedOperator {
     /// A [`JoinBarrierExec`], which hides the row order and the constant columns of hash joins.
     JoinBarrier,
     /// A [`SummarizeExec`].
-    Summarize(Summary),
+    Summarize(KeySummary),
     /// An [`ApplySummaryExec`].
     ApplySummary(SummaryUse),
     /// A [`SequentialUnionExec`], which reads its inputs one after another into one partition.

@@ -7,7 +7,7 @@
 use arrow::datatypes::DataType;
 use sheaf_errors::JobError;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::SqlStatement;
 use sheaf_sql_syntax::tree::{NodeKind, SyntaxNode};
 use sheaf_table_spec::SqlDialect;
 
@@ -68,7 +68,7 @@ pub fn check_literals(tree: &SyntaxNode, dialect: SqlDialect, has_decimal_column
 
 /// Returns a warning for the first literal of a valid query that [`check_literals`] would reject in a statement.
 pub(crate) fn find_literal_warning(sql: &SqlQuery, has_decimal_column: bool, path: &str) -> Option<String> {
-    let tree = Statement::parse(sql).ok()?.tree;
+    let tree = SqlStatement::parse(sql).ok()?.tree;
     let may_meet_decimal = has_decimal_column && sql.dialect() == SqlDialect::Sheaf;
     let error = tree.find(NodeKind::Values).find_map(|values| check_values(values, path).err());
     let error = error.or_else(|| may_meet_decimal.then(|| check_digits(&tree, path))?.err())?;

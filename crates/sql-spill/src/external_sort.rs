@@ -13,8 +13,8 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::measure::{compact_batch, measure_batch};
-use crate::row_buffer::{BATCH_BYTES, RowBuffer, Selection, concatenate};
-use crate::spill_file::{BatchReader, BatchWriter, Segment, SpillDisk, SpillFile};
+use crate::row_buffer::{BATCH_BYTES, RowBuffer, SelectedRows, concatenate};
+use crate::spill_file::{BatchReader, BatchWriter, SpillDisk, SpillFile, SpillSegment};
 
 /// The number of batches into which a full buffer is divided. About a third as many runs can be merged at once.
 const BATCHES_PER_RUN: usize = 192;
@@ -37,7 +37,7 @@ pub trait RowOrder: Send + Sync {
 
 /// A sorted run on disk.
 struct Run {
-    segment: Segment,
+    segment: SpillSegment,
     /// The memory for merging this run: two copies of one and a half batches.
     merge_bytes: usize,
 }
@@ -107,13 +107,13 @@ impl ExternalSorter {
         Ok(rounds.map_ok(move |rows| stream::iter(rows.into_batches(batch_rows, BATCH_BYTES))).try_flatten().boxed())
     }
 
-    fn sort_buffer(&mut self) -> Result<Selection> {
+    fn sort_buffer(&mut self) -> Result<SelectedRows> {
         let rows = self.buffer.take()?;
-        Ok(Selection { indices: self.order.sort(&rows)?, rows })
+        Ok(SelectedRows { indices: self.order.sort(&rows)?, rows })
     }
 
     /// Writes a new run, from either sorted rows or other runs. It yields after each round, so that a task can be canceled.
-    async fn write_run(&mut self, mut sorted: Option<Selection>, mut cursors: Vec<Cursor>) -> Result<()> {
+    async fn write_run(&mut self, mut sorted: Option<SelectedRows>, mut cursors: Vec<Cursor>) -> Result<()> {
         let (file, run_count) = match self.file.take() {
             Some((file, run_count)) if run_count < RUNS_PER_FILE => (file, run_count),
             _ => (self.disk.create_file()?, 0),
@@ -155,7 +155,7 @@ impl ExternalSorter {
     }
 
     /// Returns the next rows of a merge, or `None` at its end.
-    fn merge_round(&self, cursors: &mut Vec<Cursor>) -> Result<Option<Selection>> {
+    fn merge_round(&self, cursors: &mut Vec<Cursor>) -> Result<Option<SelectedRows>> {
         for cursor in &mut *cursors {
             if cursor.pending.num_rows() <= cursor.refill_rows
                 && let Some(batch) = cursor.unread.next().transpose()?
@@ -170,7 +170,7 @@ impl ExternalSorter {
             return Ok(None);
         }
         let rows = concatenate(&self.buffer.schema, take_leading_rows(cursors, self.order.as_ref())?)?;
-        Ok(Some(Selection { indices: self.order.sort(&rows)?, rows }))
+        Ok(Some(SelectedRows { indices: self.order.sort(&rows)?, rows }))
     }
 }
 

@@ -11,13 +11,13 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 
 use datafusion::common::{DataFusionError, Result};
 
-use crate::spill_file::{Segment, SpillSpace};
+use crate::spill_file::{SpillSegment, SpillSpace};
 
 /// The number of sorts that share the memory.
 const LIVE_SORTS: usize = 4;
 
 /// A value that can be sorted on disk.
-pub trait Record: Ord + Clone + 'static {
+pub trait SortRecord: Ord + Clone + 'static {
     /// Writes the record to a spill file.
     fn encode(&self, out: &mut impl Write) -> io::Result<()>;
     /// Reads a record that [`Self::encode`] wrote.
@@ -26,7 +26,7 @@ pub trait Record: Ord + Clone + 'static {
     fn memory_bytes(&self) -> usize;
 }
 
-impl Record for i64 {
+impl SortRecord for i64 {
     fn encode(&self, out: &mut impl Write) -> io::Result<()> {
         out.write_all(&self.to_le_bytes())
     }
@@ -42,7 +42,7 @@ impl Record for i64 {
     }
 }
 
-impl Record for Vec<u8> {
+impl SortRecord for Vec<u8> {
     fn encode(&self, out: &mut impl Write) -> io::Result<()> {
         (self.len() as i64).encode(out)?;
         out.write_all(self)
@@ -59,7 +59,7 @@ impl Record for Vec<u8> {
     }
 }
 
-impl<A: Record, B: Record> Record for (A, B) {
+impl<A: SortRecord, B: SortRecord> SortRecord for (A, B) {
     fn encode(&self, out: &mut impl Write) -> io::Result<()> {
         self.0.encode(out)?;
         self.1.encode(out)
@@ -98,7 +98,7 @@ impl RecordSorter {
     }
 
     /// Sorts records, and spills those that exceed the memory.
-    pub fn sort<T: Record>(&self, records: impl Iterator<Item = T>) -> Result<SortedRecords<'_, T>> {
+    pub fn sort<T: SortRecord>(&self, records: impl Iterator<Item = T>) -> Result<SortedRecords<'_, T>> {
         let mut sorted = SortedRecords { sorter: self, buffer: Vec::<T>::new(), runs: Vec::new(), count: 0 };
         let mut records = records.peekable();
         let mut shared_file = None;
@@ -131,12 +131,12 @@ impl RecordSorter {
 pub struct SortedRecords<'a, T> {
     sorter: &'a RecordSorter,
     buffer: Vec<T>,
-    runs: Vec<Segment>,
+    runs: Vec<SpillSegment>,
     /// The number of records.
     pub count: usize,
 }
 
-impl<T: Record> SortedRecords<'_, T> {
+impl<T: SortRecord> SortedRecords<'_, T> {
     /// Starts a pass over the records in ascending order.
     pub fn iter(&self) -> Box<dyn Iterator<Item = T> + '_> {
         if self.runs.is_empty() {
@@ -157,7 +157,7 @@ impl<T: Record> SortedRecords<'_, T> {
     }
 }
 
-fn read_next<T: Record>(run: &mut BufReader<Segment>) -> Result<Option<T>> {
+fn read_next<T: SortRecord>(run: &mut BufReader<SpillSegment>) -> Result<Option<T>> {
     Ok(if run.fill_buf()?.is_empty() { None } else { Some(T::decode(run)?) })
 }
 

@@ -80,20 +80,20 @@ impl RowBuffer {
     }
 
     /// Releases the memory that the result does not need, for the operators that read it.
-    pub fn shrink_to(&self, result: &Selection) {
+    pub fn shrink_to(&self, result: &SelectedRows) {
         self.memory.resize(self.memory.size().min(measure_batch(&result.rows) + result.indices.get_buffer_memory_size()));
     }
 }
 
 /// Some rows of a batch, in the order of their indices.
-pub struct Selection {
+pub struct SelectedRows {
     /// All rows.
     pub rows: RecordBatch,
     /// The numbers of the selected rows.
     pub indices: UInt32Array,
 }
 
-impl Selection {
+impl SelectedRows {
     /// Copies the rows lazily, in batches of at most `max_rows` rows and about `bytes` bytes.
     pub fn into_batches(self, max_rows: usize, bytes: usize) -> impl Iterator<Item = Result<RecordBatch>> {
         let row_bytes = measure_batch(&self.rows).div_ceil(self.rows.num_rows().max(1));

@@ -66,14 +66,14 @@ pub struct SpillFile {
 
 impl SpillFile {
     /// Appends the bytes that `write` produces as a segment.
-    pub fn append(self: &Arc<Self>, write: impl FnOnce(&mut BufWriter<Appender>) -> Result<()>) -> Result<Segment> {
-        let mut out = Appender::start(self)?;
+    pub fn append(self: &Arc<Self>, write: impl FnOnce(&mut BufWriter<SpillAppender>) -> Result<()>) -> Result<SpillSegment> {
+        let mut out = SpillAppender::start(self)?;
         write(&mut out)?;
-        Appender::finish(out, /* rows */ 0)
+        SpillAppender::finish(out, /* rows */ 0)
     }
 
     /// Appends one batch as a segment.
-    pub fn append_batch(self: &Arc<Self>, batch: &RecordBatch) -> Result<Segment> {
+    pub fn append_batch(self: &Arc<Self>, batch: &RecordBatch) -> Result<SpillSegment> {
         let mut writer = BatchWriter::new(self, batch.schema_ref())?;
         writer.write(batch)?;
         writer.finish()
@@ -92,27 +92,27 @@ impl SpillFile {
 }
 
 /// The end of a file, while a segment is written.
-pub struct Appender {
+pub struct SpillAppender {
     file: Arc<SpillFile>,
     start: u64,
 }
 
-impl Appender {
+impl SpillAppender {
     fn start(file: &Arc<SpillFile>) -> Result<BufWriter<Self>> {
         let start = (&file.file).stream_position()?;
         Ok(BufWriter::with_capacity(WRITE_BUFFER_BYTES, Self { file: Arc::clone(file), start }))
     }
 
-    fn finish(out: BufWriter<Self>, rows: usize) -> Result<Segment> {
+    fn finish(out: BufWriter<Self>, rows: usize) -> Result<SpillSegment> {
         let Self { file, start } = out.into_inner().map_err(IntoInnerError::into_error)?;
         let end = (&file.file).stream_position()?;
         file.metrics.spilled_bytes.add((end - start) as usize);
         file.metrics.spilled_rows.add(rows);
-        Ok(Segment { file, range: start..end, rows })
+        Ok(SpillSegment { file, range: start..end, rows })
     }
 }
 
-impl Write for Appender {
+impl Write for SpillAppender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         (&self.file.file).write(bytes)
     }
@@ -124,14 +124,14 @@ impl Write for Appender {
 
 /// Appends a segment of batches, as an Arrow IPC stream.
 pub struct BatchWriter {
-    stream: StreamWriter<BufWriter<Appender>>,
+    stream: StreamWriter<BufWriter<SpillAppender>>,
     rows: usize,
 }
 
 impl BatchWriter {
     /// Starts a segment at the end of `file`.
     pub fn new(file: &Arc<SpillFile>, schema: &Schema) -> Result<Self> {
-        Ok(Self { stream: StreamWriter::try_new(Appender::start(file)?, schema)?, rows: 0 })
+        Ok(Self { stream: StreamWriter::try_new(SpillAppender::start(file)?, schema)?, rows: 0 })
     }
 
     /// Writes a batch, which is also how much a reader holds at a time.
@@ -141,24 +141,24 @@ impl BatchWriter {
     }
 
     /// Flushes the segment and returns it.
-    pub fn finish(self) -> Result<Segment> {
-        Appender::finish(self.stream.into_inner()?, self.rows)
+    pub fn finish(self) -> Result<SpillSegment> {
+        SpillAppender::finish(self.stream.into_inner()?, self.rows)
     }
 }
 
 /// An iterator over the batches of a segment.
-pub type BatchReader = StreamReader<BufReader<Segment>>;
+pub type BatchReader = StreamReader<BufReader<SpillSegment>>;
 
 /// A byte range of a spill file.
 #[derive(Clone)]
-pub struct Segment {
+pub struct SpillSegment {
     file: Arc<SpillFile>,
     range: Range<u64>,
     /// The number of rows, if the segment has batches.
     pub rows: usize,
 }
 
-impl Segment {
+impl SpillSegment {
     /// Returns the size on disk, which is also about the size in memory.
     pub fn size(&self) -> usize {
         (self.range.end - self.range.start) as usize
@@ -183,7 +183,7 @@ impl Segment {
     }
 }
 
-impl Read for Segment {
+impl Read for SpillSegment {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = buffer.len().min(self.size());
         self.file.file.read_exact_at(&mut buffer[..length], self.range.start)?;

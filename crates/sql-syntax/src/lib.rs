@@ -1,6 +1,6 @@
 //! SQL syntax: the parsers of both dialects, and what can be known of a statement before any table is opened.
 //!
-//! [`Statement::parse`] reads any statement. Its grammar is written once, and leaves queries, expressions, tables and types to
+//! [`SqlStatement::parse`] reads any statement. Its grammar is written once, and leaves queries, expressions, tables and types to
 //! the parser of the [default dialect](default_dialect) or of [Spark's](spark). Both give the same kind of [syntax tree](tree),
 //! from which [`references`], [`time_travel`] and [`model_calls`] take what they need.
 //!
@@ -18,4 +18,4 @@ pub mod time_travel;
 pub mod tree;
 
 pub use parser::{MAX_SQL_BYTES, MAX_SQL_DEPTH, with_stack};
-pub use statement::{Statement, StatementKind};
+pub use statement::{SqlStatement, StatementKind};

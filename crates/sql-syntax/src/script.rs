@@ -13,13 +13,13 @@ use sheaf_table_spec::SqlDialect;
 
 use crate::parser::MAX_SQL_BYTES;
 use crate::references::list_references;
-use crate::statement::Statement;
+use crate::statement::SqlStatement;
 
 /// The maximum number of statements.
 const MAX_STATEMENTS: usize = 1_000;
 
 /// Returns the statements of a script, of which there is at least one. Each keeps its line and column in the script.
-pub fn parse_script(script: &SqlQuery) -> Result<Vec<Statement>, JobError> {
+pub fn parse_script(script: &SqlQuery) -> Result<Vec<SqlStatement>, JobError> {
     let text = script.as_written();
     let spans = split_statements(&text, script.dialect());
     if spans.len() > MAX_STATEMENTS && text.len() <= MAX_SQL_BYTES {
@@ -31,7 +31,7 @@ pub fn parse_script(script: &SqlQuery) -> Result<Vec<Statement>, JobError> {
     // too long.
     let has_hash_comment = |span: &Range<usize>| text[..span.start].contains('#') || text[span.end..].contains('#');
     if script.text().len() > MAX_SQL_BYTES || (spans.len() <= 1 && !spans.iter().any(has_hash_comment)) {
-        let statement = Statement::parse(script).map_err(|error| script.locate_error(error, STATEMENT_PATH))?;
+        let statement = SqlStatement::parse(script).map_err(|error| script.locate_error(error, STATEMENT_PATH))?;
         return Ok(vec![statement]);
     }
 
@@ -42,7 +42,7 @@ pub fn parse_script(script: &SqlQuery) -> Result<Vec<Statement>, JobError> {
         previous_end = span.end;
         let sql = isolate(&text, script.dialect(), comments, span).map_err(|error| error.into_job_error(STATEMENT_PATH))?;
         // The position tells which statement is wrong.
-        statements.push(Statement::parse(&sql).map_err(|error| sql.add_position(error, STATEMENT_PATH))?);
+        statements.push(SqlStatement::parse(&sql).map_err(|error| sql.add_position(error, STATEMENT_PATH))?);
     }
     Ok(statements)
 }
@@ -64,7 +64,7 @@ fn isolate(script: &str, dialect: SqlDialect, comments: &str, span: Range<usize>
 }
 
 /// Returns the distinct files, directories, globs and URLs that a script reads as tables, as in `FROM 'sales.csv'`.
-pub fn find_paths(script: &[Statement]) -> BTreeSet<String> {
+pub fn find_paths(script: &[SqlStatement]) -> BTreeSet<String> {
     let references = script.iter().flat_map(|statement| list_references(&statement.tree, statement.sql.dialect()));
     references.filter(|reference| reference.is_string).map(|reference| reference.name).collect()
 }

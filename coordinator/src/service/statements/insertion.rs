@@ -9,7 +9,7 @@ use sheaf_sql_planner::frontend::spark::describe_type;
 use sheaf_sql_planner::number_literals::{check_literals, has_decimal};
 use sheaf_sql_planner::store_assignment::{assign_sql, can_assign, cast_sql};
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::SqlStatement;
 use sheaf_sql_syntax::references::is_same_name;
 use sheaf_sql_syntax::statement::catalog::InsertStatement;
 use sheaf_sql_syntax::tree::{SqlFragment, replace_spans};
@@ -187,7 +187,7 @@ fn adapt_query(
     if is_unchanged {
         check_literals(&query.tree, dialect, has_decimal_column, JOB_PATH)?;
     } else {
-        let tree = Statement::parse(&adapted).map_err(|error| error.into_job_error(JOB_PATH))?.tree;
+        let tree = SqlStatement::parse(&adapted).map_err(|error| error.into_job_error(JOB_PATH))?.tree;
         check_literals(&tree, dialect, has_decimal_column, JOB_PATH)?;
     }
     if let Some(condition) = &insertion.replace_where {

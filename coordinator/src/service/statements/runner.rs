@@ -16,7 +16,7 @@ use sheaf_model_score::sql_models::pin_job_models;
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::spark_settings::SessionHints;
-use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::SqlStatement;
 use sheaf_table_spec::{JobParam, SqlDialect, UUID_SEED, WriteMode};
 use tonic::Status;
 
@@ -47,7 +47,14 @@ pub struct StatementRequest {
 impl StatementRequest {
     /// Scopes the client's key to the user and the statement, so that no other statement is taken for a repetition.
     /// The result is also the seed of `uuid()`, which therefore differs between statements, but not between their retries.
-    pub fn new(mut job: Job, statement: &Statement, now_ns: i64, user: &str, namespace: &str, key: &str) -> Result<Self, Status> {
+    pub fn new(
+        mut job: Job,
+        statement: &SqlStatement,
+        now_ns: i64,
+        user: &str,
+        namespace: &str,
+        key: &str,
+    ) -> Result<Self, Status> {
         job.prepare = Some(statement.sql.encode());
         let identity = serde_json::to_vec(&(key, user, &job)).map_err(|error| Status::internal(error.to_string()))?;
         let key = format!("{:.32}", hash_bytes(&identity));
@@ -194,7 +201,7 @@ mod tests {
     #[test]
     fn only_the_same_statement_of_the_same_user_is_a_repetition() {
         let identify = |sql: &str, now_ns: i64, user: &str, key: &str| {
-            let statement = Statement::parse(&SqlQuery::plain(sql)).unwrap();
+            let statement = SqlStatement::parse(&SqlQuery::plain(sql)).unwrap();
             let request = StatementRequest::new(Job::named("sql"), &statement, now_ns, user, "default", key).unwrap();
             (request.key, request.job.params[UUID_SEED].clone())
         };

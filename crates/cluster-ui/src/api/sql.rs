@@ -11,7 +11,7 @@ use sheaf_proto::v1::query_service_client::QueryServiceClient;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::{Statement, StatementKind};
+use sheaf_sql_syntax::{SqlStatement, StatementKind};
 use sheaf_table_spec::TableSpec;
 
 use super::budget::limit_list;
@@ -38,7 +38,10 @@ pub struct SqlRequest {
 
 pub async fn run(state: &UiState, backend: &DataBackend, namespace: &str, request: SqlRequest) -> ApiResult<Value> {
     // The coordinator reports a syntax error.
-    if matches!(Statement::parse(&SqlQuery::decode(&request.sql)), Ok(Statement { kind: StatementKind::CreateModel(_), .. })) {
+    if matches!(
+        SqlStatement::parse(&SqlQuery::decode(&request.sql)),
+        Ok(SqlStatement { kind: StatementKind::CreateModel(_), .. })
+    ) {
         return Err(ApiError::invalid("the web UI runs only queries; run CREATE MODEL with `sheaf sql`"));
     }
     let mut tables = Vec::new();

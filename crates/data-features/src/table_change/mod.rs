@@ -39,7 +39,7 @@ use sheaf_sql_planner::open_table::count_rows;
 use sheaf_sql_planner::open_table::partition_filter::PartitionSelection;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::table_change::{ChangeOperation, find_table, not_delta_error};
-use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::SqlStatement;
 use sheaf_sql_syntax::references::{find_references, list_references};
 use sheaf_sql_syntax::statement::table_change::TableChange;
 use sheaf_table_spec::{FileSelection, TableSpec};
@@ -75,7 +75,7 @@ impl ChangePlanner {
     pub fn open<'a>(job: &'a Job, execution: &'a ExecutionContext, now_ns: i64) -> BoxFuture<'a, Result<Box<Self>, DataError>> {
         Box::pin(async move {
             let sql = SqlQuery::decode(job.prepare.as_deref().unwrap_or_default());
-            let parsed = Statement::parse(&sql).map_err(|error| sql.locate_error(error, "prepare"))?;
+            let parsed = SqlStatement::parse(&sql).map_err(|error| sql.locate_error(error, "prepare"))?;
             let mut statement = parsed.as_change().ok_or_else(|| DataError::internal("prepare", "not a table change"))?.clone();
             // The session can turn it on too.
             statement.evolves_schema |= job.write.options.schema_mode.is_some();

@@ -18,7 +18,7 @@ use sheaf_data_formats::columns::gather::{RowPosition, gather_rows};
 use sheaf_sql_spill::external_sort::ExternalSorter;
 use sheaf_sql_spill::measure::{batch_overhead, measure_batch};
 use sheaf_sql_spill::row_buffer::{BATCH_BYTES, RowBuffer};
-use sheaf_sql_spill::spill_file::{BatchWriter, Segment, SpillDisk, SpillFile};
+use sheaf_sql_spill::spill_file::{BatchWriter, SpillDisk, SpillFile, SpillSegment};
 
 use super::bucket::to_sort_group;
 use crate::sink::RowOrdering;
@@ -34,7 +34,7 @@ pub(crate) enum BucketRows {
     /// The rows can be sorted in memory.
     InMemory(RecordBatch),
     /// The rows need an external sort, for which all memory of the task is free.
-    Spilled(Vec<Segment>),
+    Spilled(Vec<SpillSegment>),
 }
 
 /// Buffers the rows of a task by bucket, spilling to disk when memory runs out.
@@ -54,7 +54,7 @@ pub(crate) struct BucketBuffer {
     /// The spill file, which is created on first use.
     file: Option<Arc<SpillFile>>,
     /// The spilled segments of each bucket.
-    spilled: BTreeMap<u32, Vec<Segment>>,
+    spilled: BTreeMap<u32, Vec<SpillSegment>>,
 }
 
 impl BucketBuffer {
@@ -111,7 +111,7 @@ impl BucketBuffer {
     /// Dividing the bucket by more hash bits would not be enough: any number of rows can share a key, and therefore a hash.
     pub(crate) async fn sort_spilled(
         &mut self,
-        segments: Vec<Segment>,
+        segments: Vec<SpillSegment>,
         ordering: &RowOrdering,
     ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let rows: usize = segments.iter().map(|segment| segment.rows).sum();

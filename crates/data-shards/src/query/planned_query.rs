@@ -23,7 +23,7 @@ use sheaf_sql_planner::open_table::{self, PruningQuery};
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::table_change::{find_table, not_delta_error};
 use sheaf_sql_spec::table_copies::is_version_of;
-use sheaf_sql_syntax::{Statement, StatementKind, time_travel};
+use sheaf_sql_syntax::{SqlStatement, StatementKind, time_travel};
 use sheaf_table_spec::TableSpec;
 
 use super::{QueryRequest, to_data_error};
@@ -77,7 +77,7 @@ impl AdhocQueryPlan {
         path: &str,
     ) -> Result<Self, DataError> {
         let statement = SqlQuery::decode(&request.sql);
-        if let Ok(Statement { kind: StatementKind::History { table, limit }, .. }) = Statement::parse(&statement) {
+        if let Ok(SqlStatement { kind: StatementKind::History { table, limit }, .. }) = SqlStatement::parse(&statement) {
             return Self::plan_history(session, execution, request, find_table(tables, &table, path)?, limit, path).await;
         }
         let views: Vec<_> = tables.iter().filter_map(to_sql_view).collect();

@@ -6,7 +6,7 @@ use std::ops::Range;
 use sheaf_errors::JobError;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::sql_models::STATEMENT_PATH;
-use sheaf_sql_syntax::Statement;
+use sheaf_sql_syntax::SqlStatement;
 use sheaf_sql_syntax::model_calls::ModelCall;
 use sheaf_sql_syntax::references::list_references;
 use sheaf_sql_syntax::tree::{NodeKind, SyntaxNode, replace_spans};
@@ -52,8 +52,8 @@ pub struct ReportCall {
 
 impl ReportCall {
     /// Returns the last call in a statement, which contains no other.
-    pub fn find_last(statement: &Statement, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
-        let Statement { sql, tree, .. } = statement;
+    pub fn find_last(statement: &SqlStatement, params: &BTreeMap<String, JobParam>) -> Result<Option<Self>, JobError> {
+        let SqlStatement { sql, tree, .. } = statement;
         let find_function = |node: &SyntaxNode| FUNCTIONS.into_iter().find(|(name, _)| *name == node.name());
         let calls = tree.find(NodeKind::ModelTable).filter_map(|node| Some((node, find_function(node)?.1)));
         let Some((node, function)) = calls.max_by_key(|(node, _)| node.span.start) else { return Ok(None) };

@@ -16,7 +16,7 @@ use super::adaptive::{find_reader, measure};
 use super::graph::{StageGraph, StageOutput};
 use super::operators::{PlanRef, project};
 use crate::planning::size_estimate::{estimate_rows, is_filtered};
-use crate::summary::{ApplySummaryExec, SummarizeExec, Summary, SummaryUse};
+use crate::summary::{ApplySummaryExec, KeySummary, SummarizeExec, SummaryUse};
 
 /// The smallest target, in estimated rows, that is worth an additional stage.
 const MIN_TARGET_ROWS: usize = 50_000;
@@ -77,7 +77,7 @@ impl PlannedFilter {
         let max_keys = (self.target_rows / 2).min(build_bytes / size_of::<u64>()).min(MAX_KEYS);
         let keys = project(graph.broadcast(self.source), 0, &self.source_keys)?;
         let filter =
-            graph.add(Arc::new(SummarizeExec::new(keys, Summary::BloomFilter { keys: max_keys })), StageOutput::Gathered)?;
+            graph.add(Arc::new(SummarizeExec::new(keys, KeySummary::BloomFilter { keys: max_keys })), StageOutput::Gathered)?;
         graph.stages[filter].adapt(move |plan| size_filter(&plan, max_keys));
 
         let rows = &graph.stages[self.target].plan;
@@ -96,5 +96,5 @@ fn size_filter(plan: &PlanRef, max_keys: usize) -> Result<PlanRef> {
     if size.rows > max_keys || size.bytes > MAX_SOURCE_BYTES || blocks.len() > MAX_SOURCE_BLOCKS {
         return Ok(Arc::new(EmptyExec::new(plan.schema())));
     }
-    Ok(Arc::new(SummarizeExec::new(Arc::clone(plan.children()[0]), Summary::BloomFilter { keys: size.rows })))
+    Ok(Arc::new(SummarizeExec::new(Arc::clone(plan.children()[0]), KeySummary::BloomFilter { keys: size.rows })))
 }

@@ -28,7 +28,7 @@ use super::adaptive::{find_reader, measure, regroup};
 use super::graph::{StageGraph, StageOutput};
 use super::operators::{PlanRef, column, project, replace_first, skip_row_wise};
 use crate::planning::size_estimate::estimate_rows;
-use crate::summary::{ApplySummaryExec, KeyOrder, SummarizeExec, Summary, SummaryUse, find_partition_labels};
+use crate::summary::{ApplySummaryExec, KeyOrder, KeySummary, SummarizeExec, SummaryUse, find_partition_labels};
 
 /// The smallest input that is divided into ranges, in rows.
 const MIN_ROWS: usize = 100_000;
@@ -85,7 +85,7 @@ impl GlobalSort {
         let columns = self.input.schema().fields().len();
         let keys: Vec<PhysicalExprRef> = self.keys.iter().map(|key| Arc::clone(&key.expr)).collect();
         let step = estimate_rows(&self.input)? / (ranges * SAMPLES_PER_RANGE);
-        let sample = SummarizeExec::new(project(graph.read(unsorted), 0, &keys)?, Summary::Sample { step });
+        let sample = SummarizeExec::new(project(graph.read(unsorted), 0, &keys)?, KeySummary::Sample { step });
         let sample = graph.add(Arc::new(sample), StageOutput::Gathered)?;
         graph.stages[sample].adapt(move |plan| size_sample(&plan, ranges));
 
@@ -132,7 +132,7 @@ fn size_sample(plan: &PlanRef, ranges: usize) -> Result<PlanRef> {
         return Ok(Arc::new(EmptyExec::new(plan.schema())));
     }
     let step = (size.rows / (ranges * SAMPLES_PER_RANGE)).max(size.bytes.div_ceil(MAX_SAMPLE_BYTES));
-    Ok(Arc::new(SummarizeExec::new(Arc::clone(plan.children()[0]), Summary::Sample { step })))
+    Ok(Arc::new(SummarizeExec::new(Arc::clone(plan.children()[0]), KeySummary::Sample { step })))
 }
 
 /// Gives a stage one task if its input is small, as that of a sorted GROUP BY often is despite its estimate.

@@ -16,7 +16,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::{StreamExt, TryStreamExt, stream};
 use sheaf_sql_core::unary;
 use sheaf_sql_core::unary::unknown_partitioning;
-use sheaf_sql_operators::shuffle::key_summaries::{self, Summary, SummaryUse};
+use sheaf_sql_operators::shuffle::key_summaries::{self, KeySummary, SummaryUse};
 use tokio::sync::OnceCell;
 
 type PlanRef = Arc<dyn ExecutionPlan>;
@@ -35,15 +35,15 @@ fn create_properties(input: &PlanRef, schema: SchemaRef) -> Arc<PlanProperties> 
 #[derive(Debug)]
 pub(crate) struct SummarizeExec {
     input: PlanRef,
-    pub(crate) summary: Summary,
+    pub(crate) summary: KeySummary,
     properties: Arc<PlanProperties>,
 }
 
 impl SummarizeExec {
-    pub(crate) fn new(input: PlanRef, summary: Summary) -> Self {
+    pub(crate) fn new(input: PlanRef, summary: KeySummary) -> Self {
         let schema = match summary {
-            Summary::BloomFilter { .. } => Arc::new(Schema::new(vec![Field::new("bloom_filter", DataType::UInt64, false)])),
-            Summary::Sample { .. } => input.schema(),
+            KeySummary::BloomFilter { .. } => Arc::new(Schema::new(vec![Field::new("bloom_filter", DataType::UInt64, false)])),
+            KeySummary::Sample { .. } => input.schema(),
         };
         Self { properties: create_properties(&input, schema), input, summary }
     }
@@ -56,8 +56,8 @@ impl SummarizeExec {
 impl DisplayAs for SummarizeExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.summary {
-            Summary::BloomFilter { keys } => write!(f, "SummarizeExec: Bloom filter of {keys} keys"),
-            Summary::Sample { step } => write!(f, "SummarizeExec: sample of one row in {step}"),
+            KeySummary::BloomFilter { keys } => write!(f, "SummarizeExec: Bloom filter of {keys} keys"),
+            KeySummary::Sample { step } => write!(f, "SummarizeExec: sample of one row in {step}"),
         }
     }
 }
@@ -72,11 +72,11 @@ impl ExecutionPlan for SummarizeExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, Arc::clone(&context))?;
         let batches = match self.summary {
-            Summary::BloomFilter { keys } => {
+            KeySummary::BloomFilter { keys } => {
                 let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
                 stream::once(key_summaries::build_bloom_filter(input, keys, self.schema(), reservation)).boxed()
             }
-            Summary::Sample { step } => {
+            KeySummary::Sample { step } => {
                 let mut position = 0;
                 input.map(move |batch| key_summaries::sample_rows(&batch?, step, &mut position)).boxed()
             }

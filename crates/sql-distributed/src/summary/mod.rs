@@ -2,6 +2,6 @@
 
 mod exec;
 
-pub(crate) use sheaf_sql_operators::shuffle::key_summaries::{KeyOrder, Summary, SummaryUse, find_partition_labels};
+pub(crate) use sheaf_sql_operators::shuffle::key_summaries::{KeyOrder, KeySummary, SummaryUse, find_partition_labels};
 
 pub(crate) use exec::{ApplySummaryExec, SummarizeExec};

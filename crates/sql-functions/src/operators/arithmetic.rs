@@ -26,7 +26,7 @@ const DAY: i128 = MICROS_PER_DAY as i128;
 
 /// An arithmetic operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Operation {
+pub enum ArithmeticOperation {
     /// `+`
     Add,
     /// `-`
@@ -43,7 +43,7 @@ pub enum Operation {
     Mean,
 }
 
-impl Operation {
+impl ArithmeticOperation {
     /// Returns the name of the function that computes the operation.
     pub fn function_name(self, is_try: bool) -> String {
         format!("spark_op_{}{self:?}", if is_try { "try_" } else { "" }).to_lowercase()
@@ -98,8 +98,8 @@ impl Operation {
 }
 
 pub(super) fn functions() -> Vec<ScalarUDF> {
-    use Operation::{Add, Div, Divide, Mean, Mod, Multiply, Subtract};
-    let function = |operation: Operation, is_try: bool| {
+    use ArithmeticOperation::{Add, Div, Divide, Mean, Mod, Multiply, Subtract};
+    let function = |operation: ArithmeticOperation, is_try: bool| {
         let signature = Signature::any(2, Volatility::Immutable);
         ScalarUDF::from(ArithmeticFunc { name: operation.function_name(is_try), operation, is_try, signature })
     };
@@ -110,7 +110,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ArithmeticFunc {
     name: String,
-    operation: Operation,
+    operation: ArithmeticOperation,
     is_try: bool,
     signature: Signature,
 }
@@ -178,7 +178,7 @@ impl ArithmeticFunc {
 
     fn compute_exactly(&self, left: &ArrayRef, right: &ArrayRef, target: &DataType) -> Result<ArrayRef> {
         let (operation, a) = (self.operation, read_exact(left)?.into_iter());
-        let sign = if operation == Operation::Subtract { -1 } else { 1 };
+        let sign = if operation == ArithmeticOperation::Subtract { -1 } else { 1 };
         let results: Vec<Option<i128>> = match right.data_type() {
             DataType::Float32 | DataType::Float64 => {
                 let scale = |(x, y): (i128, &f64)| {
@@ -213,13 +213,13 @@ impl ArithmeticFunc {
     }
 }
 
-pub(super) fn apply_to_floats(operation: Operation, x: f64, y: f64) -> f64 {
+pub(super) fn apply_to_floats(operation: ArithmeticOperation, x: f64, y: f64) -> f64 {
     let result = match operation {
-        Operation::Add => x + y,
-        Operation::Subtract => x - y,
-        Operation::Multiply => x * y,
-        Operation::Mod => x % y,
-        Operation::Divide | Operation::Div | Operation::Mean => x / y,
+        ArithmeticOperation::Add => x + y,
+        ArithmeticOperation::Subtract => x - y,
+        ArithmeticOperation::Multiply => x * y,
+        ArithmeticOperation::Mod => x % y,
+        ArithmeticOperation::Divide | ArithmeticOperation::Div | ArithmeticOperation::Mean => x / y,
     };
     // The sign of a computed NaN depends on the processor.
     if result.is_nan() { f64::NAN } else { result }
@@ -227,19 +227,21 @@ pub(super) fn apply_to_floats(operation: Operation, x: f64, y: f64) -> f64 {
 
 /// An operation on unscaled values.
 struct ScaledKernel {
-    operation: Operation,
+    operation: ArithmeticOperation,
     /// The powers of ten that multiply the two operands, and the one that divides the result.
     factors: [i256; 3],
 }
 
 impl ScaledKernel {
     /// Takes the scales of the operands and of the result.
-    fn new(operation: Operation, [left, right, result]: [i32; 3]) -> Option<Self> {
+    fn new(operation: ArithmeticOperation, [left, right, result]: [i32; 3]) -> Option<Self> {
         let common = left.max(right);
         let exponents = match operation {
-            Operation::Multiply => [0, 0, left + right - result],
-            Operation::Add | Operation::Subtract | Operation::Mod => [common - left, common - right, common - result],
-            Operation::Divide | Operation::Div | Operation::Mean => {
+            ArithmeticOperation::Multiply => [0, 0, left + right - result],
+            ArithmeticOperation::Add | ArithmeticOperation::Subtract | ArithmeticOperation::Mod => {
+                [common - left, common - right, common - result]
+            }
+            ArithmeticOperation::Divide | ArithmeticOperation::Div | ArithmeticOperation::Mean => {
                 [(result + right - left).max(0), (left - right - result).max(0), 0]
             }
         };
@@ -254,12 +256,12 @@ impl ScaledKernel {
         };
         let (x, y) = (scale(x, self.factors[0])?, scale(y, self.factors[1])?);
         let exact = match self.operation {
-            Operation::Add => x.checked_add(y),
-            Operation::Subtract => x.checked_sub(y),
-            Operation::Multiply => x.checked_mul(y),
-            Operation::Mod => x.checked_rem(y),
-            Operation::Div => x.checked_div(y),
-            Operation::Divide | Operation::Mean => divide_half_up(x, y),
+            ArithmeticOperation::Add => x.checked_add(y),
+            ArithmeticOperation::Subtract => x.checked_sub(y),
+            ArithmeticOperation::Multiply => x.checked_mul(y),
+            ArithmeticOperation::Mod => x.checked_rem(y),
+            ArithmeticOperation::Div => x.checked_div(y),
+            ArithmeticOperation::Divide | ArithmeticOperation::Mean => divide_half_up(x, y),
         };
         divide_half_up(exact?, self.factors[2])?.to_i128()
     }

@@ -7,7 +7,7 @@ use arrow::compute::{is_not_null, is_null};
 use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::Result;
 
-use super::arithmetic::{Operation, apply_to_floats};
+use super::arithmetic::{ArithmeticOperation, apply_to_floats};
 use crate::polymorphic::{CallTypes, FunctionEntry, ScalarKernel, scalar};
 
 #[rustfmt::skip]
@@ -26,6 +26,6 @@ fn resolve_doubles(call: &mut CallTypes<'_>) -> Result<DataType> {
 
 fn try_divide(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let pairs = args[0].as_primitive::<Float64Type>().iter().zip(args[1].as_primitive::<Float64Type>());
-    let quotients = pairs.map(|(a, b)| Some(apply_to_floats(Operation::Divide, a?, b.filter(|b| *b != 0.0)?)));
+    let quotients = pairs.map(|(a, b)| Some(apply_to_floats(ArithmeticOperation::Divide, a?, b.filter(|b| *b != 0.0)?)));
     Ok(Arc::new(quotients.collect::<Float64Array>()))
 }

@@ -10,7 +10,7 @@ use datafusion::common::Result;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
 use sheaf_sql_core::blocking::run_blocking;
-use sheaf_sql_spill::spill_file::{Segment, SpillDisk, SpillSpace};
+use sheaf_sql_spill::spill_file::{SpillDisk, SpillSegment, SpillSpace};
 
 use super::large_group::{Batches, LargeGroups};
 use super::partitions::{Partitioner, SpilledPartition};
@@ -134,7 +134,7 @@ impl Aggregator {
         self.reservation.free();
         if !partition.has_several_hashes {
             let reservation = MemoryConsumer::new("large group").register(self.context.memory_pool());
-            let deduplicate = |batches: &[Segment]| self.deduplicate(batches);
+            let deduplicate = |batches: &[SpillSegment]| self.deduplicate(batches);
             let groups = LargeGroups { spec: &self.table.spec, space: &self.space, reservation, deduplicate: &deduplicate };
             return groups.evaluate(&partition.batches);
         }
@@ -144,7 +144,7 @@ impl Aggregator {
         self.finish_input(pending)
     }
 
-    fn add_spilled(&mut self, batches: &[Segment]) -> Result<()> {
+    fn add_spilled(&mut self, batches: &[SpillSegment]) -> Result<()> {
         for segment in batches {
             for states in slice_batch(segment.read_batch()?, self.context.session_config().batch_size()) {
                 let rows = self.table.spec.read_states(&states);
@@ -154,7 +154,7 @@ impl Aggregator {
         Ok(())
     }
 
-    fn deduplicate(&self, batches: &[Segment]) -> Result<Batches> {
+    fn deduplicate(&self, batches: &[SpillSegment]) -> Result<Batches> {
         let schema = batches[0].read_batch()?.schema();
         let spec = Arc::new(AggregateSpec::try_new(schema.fields(), &[], &schema)?);
         let mut distinct = Self::try_new(&spec, /* is_partial */ false, Arc::clone(&self.context), self.space.disk.clone())?;

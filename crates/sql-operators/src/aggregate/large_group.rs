@@ -17,7 +17,7 @@ use sheaf_sql_functions::aggregates::min_max_total_order::{from_sort_key, to_sor
 use sheaf_sql_functions::aggregates::percentile_cont::PercentileAccumulator;
 use sheaf_sql_functions::aggregates::spark::read_item;
 use sheaf_sql_spill::record_sort::RecordSorter;
-use sheaf_sql_spill::spill_file::{Segment, SpillSpace};
+use sheaf_sql_spill::spill_file::{SpillSegment, SpillSpace};
 
 use super::collector::{CollectingCall, Reduction, concat_arrays, create_accumulator, flatten_lists};
 use super::group_keys::GroupKeys;
@@ -28,7 +28,7 @@ pub(super) type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 enum LargeState {
     InMemory(Box<dyn GroupsAccumulator>),
     /// Batches of one column, with values or with Spark's multisets.
-    OnDisk(Vec<Segment>),
+    OnDisk(Vec<SpillSegment>),
 }
 
 pub(super) struct LargeGroups<'a> {
@@ -37,12 +37,12 @@ pub(super) struct LargeGroups<'a> {
     /// The memory of the states that cannot spill.
     pub(super) reservation: MemoryReservation,
     /// Returns the distinct rows of at least one batch.
-    pub(super) deduplicate: &'a dyn Fn(&[Segment]) -> Result<Batches>,
+    pub(super) deduplicate: &'a dyn Fn(&[SpillSegment]) -> Result<Batches>,
 }
 
 impl LargeGroups<'_> {
     /// Returns the results for batches of partial states, with one pass per key. There are several only if their hashes collide.
-    pub(super) fn evaluate(&self, batches: &[Segment]) -> Result<RecordBatch> {
+    pub(super) fn evaluate(&self, batches: &[SpillSegment]) -> Result<RecordBatch> {
         let mut keys = GroupKeys::try_new(self.spec.keys.clone())?;
         let mut results: Vec<Vec<ArrayRef>> = Vec::new();
         while results.len() < keys.group_count().max(1) {
@@ -104,7 +104,7 @@ impl LargeGroups<'_> {
         Ok(())
     }
 
-    fn reduce(&self, call: &CallSpec, segments: Vec<Segment>) -> Result<ArrayRef> {
+    fn reduce(&self, call: &CallSpec, segments: Vec<SpillSegment>) -> Result<ArrayRef> {
         let batches: Batches = match &call.growth {
             StateGrowth::Values(call) if call.is_distinct => (self.deduplicate)(&segments)?,
             _ => Box::new(segments.into_iter().map(|segment| segment.read_batch())),

@@ -8,7 +8,7 @@ use datafusion::common::Result;
 use datafusion::common::hash_utils::{RandomState, create_hashes};
 use sheaf_sql_functions::values::column_words::mix_word;
 use sheaf_sql_functions::values::sort_keys::normalize_floats;
-use sheaf_sql_spill::spill_file::{Segment, SpillFile, SpillSpace};
+use sheaf_sql_spill::spill_file::{SpillFile, SpillSegment, SpillSpace};
 
 use super::splitting::{measure_columns, slice_batch};
 
@@ -23,7 +23,7 @@ const MAX_BUFFER_BYTES: usize = 8 << 20;
 /// All partial states of some keys.
 #[derive(Clone, Default)]
 pub(super) struct SpilledPartition {
-    pub(super) batches: Vec<Segment>,
+    pub(super) batches: Vec<SpillSegment>,
     /// The number of times that the states were partitioned.
     pub(super) level: u32,
     first_hash: Option<u64>,

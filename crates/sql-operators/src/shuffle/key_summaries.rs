@@ -22,7 +22,7 @@ const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A summary of rows that consist only of keys.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub enum Summary {
+pub enum KeySummary {
     /// The words of a Bloom filter that is sized for a number of keys.
     BloomFilter {
         /// The expected number of keys.

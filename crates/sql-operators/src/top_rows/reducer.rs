@@ -12,8 +12,8 @@ use datafusion::common::Result;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use sheaf_sql_spill::measure::{batch_overhead, compact_batch};
-use sheaf_sql_spill::row_buffer::{BATCH_BYTES, RowBuffer, Selection};
-use sheaf_sql_spill::spill_file::{BatchWriter, Segment, SpillDisk};
+use sheaf_sql_spill::row_buffer::{BATCH_BYTES, RowBuffer, SelectedRows};
+use sheaf_sql_spill::spill_file::{BatchWriter, SpillDisk, SpillSegment};
 
 use super::selection::TopRowsSpec;
 
@@ -47,7 +47,7 @@ pub(super) struct Reducer {
     /// The number of rows to return unchanged.
     rows_to_pass: usize,
     /// The files that remain to be reduced, with the number of times that their rows were divided.
-    files: Vec<(Segment, u64)>,
+    files: Vec<(SpillSegment, u64)>,
 }
 
 impl Reducer {
@@ -80,7 +80,7 @@ impl Reducer {
     }
 
     /// Returns the top rows of as much input as is worth reducing at once, and puts back the rest.
-    async fn reduce_partially(&mut self, mut input: Rows) -> Result<Selection> {
+    async fn reduce_partially(&mut self, mut input: Rows) -> Result<SelectedRows> {
         let mut read_rows = 0;
         let mut max_bytes = MIN_REDUCED_BYTES;
         while let Some(batch) = input.try_next().await? {
@@ -107,7 +107,7 @@ impl Reducer {
     }
 
     /// Returns the top rows of all input, or no rows if it had to be spilled.
-    async fn reduce_fully(&mut self, mut input: Rows, level: u64) -> Result<Selection> {
+    async fn reduce_fully(&mut self, mut input: Rows, level: u64) -> Result<SelectedRows> {
         while let Some(batch) = input.try_next().await? {
             if self.buffer.push(batch) {
                 continue;
@@ -125,7 +125,7 @@ impl Reducer {
     }
 
     /// Puts the top rows back into the buffer, and returns whether there is room for more.
-    fn keep(&mut self, Selection { mut rows, indices }: Selection) -> Result<bool> {
+    fn keep(&mut self, SelectedRows { mut rows, indices }: SelectedRows) -> Result<bool> {
         if indices.len() < rows.num_rows() {
             rows = compact_batch(&take_record_batch(&rows, &indices)?)?;
         }
@@ -160,7 +160,7 @@ impl Reducer {
                 indices[(hash >> (u64::BITS - file_bits)) as usize].push(row as u32);
             }
             for (file, indices) in files.iter_mut().zip(indices) {
-                let selection = Selection { rows: rows.clone(), indices: UInt32Array::from(indices) };
+                let selection = SelectedRows { rows: rows.clone(), indices: UInt32Array::from(indices) };
                 for batch in selection.into_batches(self.batch_rows, BATCH_BYTES) {
                     file.write(&batch?)?;
                 }

@@ -4,7 +4,7 @@ use arrow::array::{BooleanBufferBuilder, RecordBatch, UInt32Array};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::{RandomState, create_hashes};
 use serde::{Deserialize, Serialize};
-use sheaf_sql_spill::row_buffer::{RowBuffer, Selection};
+use sheaf_sql_spill::row_buffer::{RowBuffer, SelectedRows};
 
 use super::candidates::keep_candidates;
 use crate::sort::keys::{KeyColumn, RowComparator, SortKey, key_columns};
@@ -57,7 +57,7 @@ impl TopRowsSpec {
     }
 
     /// Empties the buffer, and returns its top rows in their original order.
-    pub(super) fn select(&self, buffer: &mut RowBuffer) -> Result<Selection> {
+    pub(super) fn select(&self, buffer: &mut RowBuffer) -> Result<SelectedRows> {
         // The memory that is reserved for a copy of the rows is still free.
         let group_count = match self.order_by.first().filter(|_| self.limit == 1) {
             Some(order) => keep_candidates(&mut buffer.batches, &self.partition_by, order, buffer.bytes / 2)?,
@@ -65,7 +65,7 @@ impl TopRowsSpec {
         };
         let rows = buffer.take()?;
         if group_count == Some(rows.num_rows()) {
-            return Ok(Selection { indices: UInt32Array::from_iter_values(0..rows.num_rows() as u32), rows });
+            return Ok(SelectedRows { indices: UInt32Array::from_iter_values(0..rows.num_rows() as u32), rows });
         }
 
         let keys = key_columns(&self.partition_by, &rows)?;
@@ -78,7 +78,7 @@ impl TopRowsSpec {
             self.keep_top_ranks(&keys, &order, &mut is_kept)?;
         }
         let indices: Vec<u32> = is_kept.finish().set_indices_u32().collect();
-        Ok(Selection { rows, indices: UInt32Array::from(indices) })
+        Ok(SelectedRows { rows, indices: UInt32Array::from(indices) })
     }
 
     /// Sorts the rows of the keys that have more rows than the limit, and drops those with a higher rank.

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::common::{Result, internal_err};
 use sheaf_sql_spill::measure::measure_batch;
-use sheaf_sql_spill::spill_file::{Segment, SpillFile};
+use sheaf_sql_spill::spill_file::{SpillFile, SpillSegment};
 
 use super::resources::WindowResources;
 
@@ -27,7 +27,7 @@ struct Page {
 
 enum StoredGroup {
     Resident(Vec<ArrayRef>),
-    Spilled(Segment),
+    Spilled(SpillSegment),
 }
 
 pub(super) struct RowBuffer {

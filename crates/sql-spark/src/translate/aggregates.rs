@@ -1,7 +1,7 @@
 //! Translates aggregate calls. The common ones map to Sheaf's exact aggregates, with casts that give Spark's types.
 
 use arrow::datatypes::DataType;
-use sheaf_sql_functions::operators::arithmetic::Operation;
+use sheaf_sql_functions::operators::arithmetic::ArithmeticOperation;
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::types::{is_instant, type_name};
 use sheaf_sql_spec::error::{SqlResult, reject, unsupported};
@@ -312,7 +312,7 @@ fn average(value: Value, clauses: &Clauses) -> Value {
     let count = clauses.apply("count", std::slice::from_ref(&value), DataType::Int64).into_decimal();
     let scale = (scale + 4).min(38);
     let mean = Value::call(
-        &Operation::Mean.function_name(/* is_try */ false),
+        &ArithmeticOperation::Mean.function_name(/* is_try */ false),
         &[sum(value, clauses), count],
         DataType::Decimal128(38, scale),
     );

@@ -1,7 +1,7 @@
 //! Translates arithmetic and bitwise operators, with Spark's implicit casts of their operands.
 
 use arrow::datatypes::{DataType, TimeUnit};
-use sheaf_sql_functions::operators::arithmetic::Operation;
+use sheaf_sql_functions::operators::arithmetic::ArithmeticOperation;
 use sheaf_sql_functions::settings::SessionSettings;
 use sheaf_sql_functions::values::intervals::{DAYS, DURATION, MONTHS, is_interval};
 use sheaf_sql_functions::values::types::{common_type_in_mode, is_instant, timestamp_type, type_name};
@@ -97,12 +97,12 @@ pub(super) fn promote_string(operand: Value, settings: &SessionSettings) -> Valu
 /// Calls the function that implements an operator.
 fn call(operator: &str, left: Value, right: Value, is_try: bool) -> Option<Value> {
     let operation = match operator {
-        "+" => Operation::Add,
-        "-" => Operation::Subtract,
-        "*" => Operation::Multiply,
-        "/" => Operation::Divide,
-        "%" => Operation::Mod,
-        "div" => Operation::Div,
+        "+" => ArithmeticOperation::Add,
+        "-" => ArithmeticOperation::Subtract,
+        "*" => ArithmeticOperation::Multiply,
+        "/" => ArithmeticOperation::Divide,
+        "%" => ArithmeticOperation::Mod,
+        "div" => ArithmeticOperation::Div,
         _ => return None,
     };
     let result_type = operation.result_type(&left.data_type, &right.data_type)?;

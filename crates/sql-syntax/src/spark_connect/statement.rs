@@ -14,7 +14,7 @@ use crate::references::list_references;
 use crate::spark;
 use crate::statement::catalog::{CatalogStatement, ExistingObjectRule, ObjectKind, ShowStatement};
 use crate::statement::session::SessionCommand;
-use crate::statement::{Statement, StatementKind};
+use crate::statement::{SqlStatement, StatementKind};
 use crate::tree::{NodeKind, SqlFragment, SyntaxNode};
 
 /// A statement, as far as a session has to understand it.
@@ -79,7 +79,7 @@ enum SessionAction {
 
 /// Analyzes one statement in Spark's dialect, whose parameters are bound.
 pub fn analyze_statement(sql: &SqlQuery) -> SqlResult<SessionStatement> {
-    let statement = Statement::parse(sql)?;
+    let statement = SqlStatement::parse(sql)?;
     let root = find_printed_span(&statement);
     let nodes = list_bindings(&statement);
     let has_query = statement.tree.child(NodeKind::Query).is_some();
@@ -99,8 +99,8 @@ pub fn analyze_statement(sql: &SqlQuery) -> SqlResult<SessionStatement> {
 }
 
 /// Returns the bytes of a statement without the query whose rows it writes, and without the CTEs of that.
-fn find_printed_span(statement: &Statement) -> Range<usize> {
-    let Statement { kind, tree, .. } = statement;
+fn find_printed_span(statement: &SqlStatement) -> Range<usize> {
+    let SqlStatement { kind, tree, .. } = statement;
     let has_query = matches!(kind, StatementKind::Catalog(statement) if match &**statement {
         CatalogStatement::CreateTable(_, table) => table.query.is_some(),
         CatalogStatement::Insert(insertion) => insertion.query.is_some(),
@@ -113,7 +113,7 @@ fn find_printed_span(statement: &Statement) -> Range<usize> {
 }
 
 /// Returns the nodes that the session may have to replace: tables, paths, locations and calls.
-fn list_bindings(statement: &Statement) -> Vec<SyntaxNode> {
+fn list_bindings(statement: &SqlStatement) -> Vec<SyntaxNode> {
     let sql = statement.sql.text();
     let references = list_references(&statement.tree, statement.sql.dialect()).into_iter();
     let mut nodes: Vec<_> = references.map(|table| SyntaxNode::leaf(NodeKind::TableName, vec![table.name], table.span)).collect();

@@ -32,7 +32,7 @@ use crate::tree::{NodeKind, SqlFragment, SyntaxNode};
 
 /// A parsed statement.
 #[derive(Debug, Clone)]
-pub struct Statement {
+pub struct SqlStatement {
     /// The SQL.
     pub sql: SqlQuery,
     /// The session settings at the first keyword. The SQL that is generated from the statement needs them.
@@ -81,7 +81,7 @@ fn list_rules<G: Grammar>() -> Vec<(&'static str, StatementRule<G>)> {
     ]
 }
 
-impl Statement {
+impl SqlStatement {
     /// Parses exactly one statement. Whatever query the planner accepts is accepted here too.
     pub fn parse(sql: &SqlQuery) -> SqlResult<Self> {
         let text = blank_hash_comments(sql);
@@ -111,7 +111,7 @@ impl Statement {
 ///
 /// Returns `None` if it is neither. The planner then reports the syntax error, with the path of the SQL in the job.
 pub fn parse_tree(sql: &SqlQuery) -> Option<SyntaxNode> {
-    match (Statement::parse(sql), sql.dialect()) {
+    match (SqlStatement::parse(sql), sql.dialect()) {
         (Ok(statement), _) if !matches!(statement.kind, StatementKind::Unsupported) => Some(statement.tree),
         (_, SqlDialect::Sheaf) => default_dialect::run(sql.text(), Purpose::Analysis, |parser| parser.whole_expression()).ok(),
         (_, SqlDialect::Spark) => spark::open(sql.text(), sql.session()).ok()?.whole_expression().ok(),
@@ -130,7 +130,7 @@ fn blank_hash_comments(sql: &SqlQuery) -> Cow<'_, str> {
     text
 }
 
-fn parse_statement<G: Grammar>(parser: &mut Parser<'_, G>, sql: &SqlQuery) -> SqlResult<Statement> {
+fn parse_statement<G: Grammar>(parser: &mut Parser<'_, G>, sql: &SqlQuery) -> SqlResult<SqlStatement> {
     while parser.eat(";") {}
     let start = parser.offset();
     if G::DIALECT == SqlDialect::Spark {
@@ -172,7 +172,7 @@ fn parse_statement<G: Grammar>(parser: &mut Parser<'_, G>, sql: &SqlQuery) -> Sq
     if *parser.peek(0) != TokenKind::End {
         return reject("more than one SQL statement", "run them one by one");
     }
-    Ok(Statement { sql: sql.clone(), session: parser.session.clone(), kind, tree })
+    Ok(SqlStatement { sql: sql.clone(), session: parser.session.clone(), kind, tree })
 }
 
 /// Parses the CTEs before a statement that is no query. They become children of the root, so that they are in scope below it.

@@ -18,8 +18,8 @@ use crate::{MAX_SQL_BYTES, time_travel};
 
 const DIALECTS: [SqlDialect; 2] = [SqlDialect::Sheaf, SqlDialect::Spark];
 
-fn parse(dialect: SqlDialect, sql: &str) -> Statement {
-    Statement::parse(&SqlQuery::new(dialect, sql)).unwrap_or_else(|error| panic!("{dialect:?}: {sql}: {}", error.message))
+fn parse(dialect: SqlDialect, sql: &str) -> SqlStatement {
+    SqlStatement::parse(&SqlQuery::new(dialect, sql)).unwrap_or_else(|error| panic!("{dialect:?}: {sql}: {}", error.message))
 }
 
 fn parse_catalog(dialect: SqlDialect, sql: &str) -> CatalogStatement {
@@ -28,7 +28,7 @@ fn parse_catalog(dialect: SqlDialect, sql: &str) -> CatalogStatement {
 }
 
 fn find_error(dialect: SqlDialect, sql: &str) -> SqlError {
-    Statement::parse(&SqlQuery::new(dialect, sql)).err().unwrap_or_else(|| panic!("{dialect:?} accepts {sql:.200}"))
+    SqlStatement::parse(&SqlQuery::new(dialect, sql)).err().unwrap_or_else(|| panic!("{dialect:?} accepts {sql:.200}"))
 }
 
 /// Returns the names of the references, of which a target has a `!`.
@@ -209,7 +209,7 @@ fn an_error_in_a_script_has_its_line_and_column() {
     assert_eq!(parse_script(&SqlQuery::plain(script)).unwrap_err().path, "sql[2:43]");
 
     let statements = parse_script(&SqlQuery::plain(script.trim_end_matches("DROP TABLE t u"))).unwrap();
-    assert_eq!(statements.iter().map(Statement::is_query).collect::<Vec<_>>(), [true, false]);
+    assert_eq!(statements.iter().map(SqlStatement::is_query).collect::<Vec<_>>(), [true, false]);
     assert_eq!(Vec::from_iter(find_paths(&statements)), ["a.csv"]);
 
     for dialect in DIALECTS {
