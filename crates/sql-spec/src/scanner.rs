@@ -17,13 +17,13 @@ pub enum LexemeKind {
     Parameter,
     /// A comment, without the line break that ends it.
     Comment,
-    /// Any other character.
+    /// Any other character, or a comment that is not closed. That belongs to a statement, so that a parser rejects it.
     Symbol,
 }
 
 /// A piece of SQL other than white space.
 #[derive(Debug, Clone)]
-pub struct Lexeme<'a> {
+pub struct SqlLexeme<'a> {
     /// The kind.
     pub kind: LexemeKind,
     /// The text, with any quotes.
@@ -33,7 +33,7 @@ pub struct Lexeme<'a> {
 }
 
 /// Returns the lexemes of `sql`.
-pub fn scan(sql: &str, dialect: SqlDialect) -> impl Iterator<Item = Lexeme<'_>> {
+pub fn scan(sql: &str, dialect: SqlDialect) -> impl Iterator<Item = SqlLexeme<'_>> {
     let mut rest = sql;
     let mut is_between_statements = true;
     std::iter::from_fn(move || {
@@ -42,7 +42,7 @@ pub fn scan(sql: &str, dialect: SqlDialect) -> impl Iterator<Item = Lexeme<'_>> 
         // BigQuery's `#` starts a comment between statements. Elsewhere it is an operator.
         let (kind, length) = match rest.chars().next()? {
             '#' if is_between_statements => (LexemeKind::Comment, measure_line(rest)),
-            first => measure_lexeme(rest, first, dialect == SqlDialect::Spark),
+            first => measure_lexeme(rest, first, dialect),
         };
 
         let text = &rest[..length];
@@ -50,7 +50,7 @@ pub fn scan(sql: &str, dialect: SqlDialect) -> impl Iterator<Item = Lexeme<'_>> 
         if kind != LexemeKind::Comment {
             is_between_statements = text == ";";
         }
-        Some(Lexeme { kind, text, span: start..start + length })
+        Some(SqlLexeme { kind, text, span: start..start + length })
     })
 }
 
@@ -70,9 +70,9 @@ pub fn split_statements(script: &str, dialect: SqlDialect) -> Vec<Range<usize>> 
 }
 
 /// Returns the `$name` parameters in the query of another database.
-pub fn list_foreign_parameters(sql: &str) -> impl Iterator<Item = Lexeme<'_>> {
+pub fn list_foreign_parameters(sql: &str) -> impl Iterator<Item = SqlLexeme<'_>> {
     // A name such as `v$session` has no parameter.
-    let continues_name = |lexeme: &Lexeme<'_>| sql[..lexeme.span.start].ends_with(is_letter);
+    let continues_name = |lexeme: &SqlLexeme<'_>| sql[..lexeme.span.start].ends_with(is_letter);
     scan(sql, SqlDialect::Sheaf).filter(move |lexeme| lexeme.kind == LexemeKind::Parameter && !continues_name(lexeme))
 }
 
@@ -81,13 +81,15 @@ fn is_letter(character: char) -> bool {
 }
 
 /// Returns the kind and the length in bytes of the lexeme that `text` starts with.
-fn measure_lexeme(text: &str, first: char, is_spark: bool) -> (LexemeKind, usize) {
+fn measure_lexeme(text: &str, first: char, dialect: SqlDialect) -> (LexemeKind, usize) {
     use LexemeKind as K;
+    let is_spark = dialect == SqlDialect::Spark;
     let word_end = |from: usize| text[from..].find(|c: char| !is_letter(c)).map_or(text.len(), |length| from + length);
     let end_of = |from: usize, closer: &str| text[from..].find(closer).map_or(text.len(), |length| from + length + closer.len());
     match text.as_bytes() {
-        [b'-', b'-', ..] => (K::Comment, measure_line(text)),
-        [b'/', b'*', ..] => (K::Comment, measure_comment(text.as_bytes())),
+        [b'-', b'-', ..] | [b'/', b'*', ..] => {
+            measure_comment(text, dialect).map_or((K::Symbol, text.len()), |length| (K::Comment, length))
+        }
         [b'\'' | b'"', ..] if is_spark => (K::Quoted, measure_quoted(text, true)),
         [b'r' | b'R', b'\'' | b'"', ..] if is_spark => (K::Quoted, 1 + measure_quoted(&text[1..], false)),
         [b'e' | b'E', b'\'', ..] => (K::Quoted, 1 + measure_quoted(&text[1..], true)),
@@ -118,17 +120,28 @@ fn measure_quoted(text: &str, has_escapes: bool) -> usize {
     bytes.len()
 }
 
-/// Returns the length of the block comment at the start. Comments nest.
-fn measure_comment(bytes: &[u8]) -> usize {
+/// Returns the length of the comment that starts with `--` or `/*`, or `None` if it is not closed.
+///
+/// Block comments nest. In Spark's dialect a hint does not, a carriage return ends a line, and a backslash continues one.
+pub fn measure_comment(text: &str, dialect: SqlDialect) -> Option<usize> {
+    let is_spark = dialect == SqlDialect::Spark;
+    if text.starts_with("--") {
+        let is_end =
+            |at: &usize| if text[*at..].starts_with('\n') { !(is_spark && text[..*at].ends_with('\\')) } else { is_spark };
+        return Some(text.match_indices(['\n', '\r']).map(|(at, _)| at).find(is_end).unwrap_or(text.len()));
+    }
+
     let (mut depth, mut index) = (1, 2);
-    while depth > 0 && index < bytes.len() {
-        (depth, index) = match &bytes[index..] {
+    while depth > 0 {
+        (depth, index) = match &text.as_bytes()[index..] {
+            [] => return None,
+            [b'/', b'*', b'+', ..] if is_spark => (depth, index + 1),
             [b'/', b'*', ..] => (depth + 1, index + 2),
             [b'*', b'/', ..] => (depth - 1, index + 2),
             _ => (depth, index + 1),
         };
     }
-    index
+    Some(index)
 }
 
 #[cfg(test)]
@@ -140,6 +153,24 @@ mod tests {
         let script = "# it's;\nSELECT ';' /* /* ; */ ; */ AS a; ; -- ;\n #;\n SELECT 1 # 2";
         let statements: Vec<&str> = split_statements(script, SqlDialect::Sheaf).into_iter().map(|span| &script[span]).collect();
         assert_eq!(statements, ["SELECT ';' /* /* ; */ ; */ AS a", "SELECT 1 # 2"]);
+    }
+
+    #[test]
+    fn a_script_has_the_comments_of_its_dialect() {
+        use SqlDialect::{Sheaf, Spark};
+        let cases: [(SqlDialect, &str, &[&str]); 7] = [
+            (Sheaf, "a; b /* c; d", &["a", "b /* c; d"]),
+            (Spark, "a; /* /* b */ c", &["a", "/* /* b */ c"]),
+            (Spark, "a; b /* /*+ c */ d", &["a", "b /* /*+ c */ d"]),
+            (Spark, "a /* /*+ c */; d", &["a", "d"]),
+            (Spark, "a; b -- c\rd", &["a", "b -- c\rd"]),
+            (Spark, "a -- b\\\n; c", &["a"]),
+            (Sheaf, "a -- b\\\n; c", &["a", "c"]),
+        ];
+        for (dialect, script, expected) in cases {
+            let statements: Vec<&str> = split_statements(script, dialect).into_iter().map(|span| &script[span]).collect();
+            assert_eq!(statements, expected, "{script:?}");
+        }
     }
 
     #[test]

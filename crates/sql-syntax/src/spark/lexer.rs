@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use sheaf_errors::ErrorCode;
 use sheaf_sql_spec::error::{SqlError, SqlResult, reject, unsupported};
+use sheaf_sql_spec::scanner::measure_comment;
 use sheaf_sql_spec::spark_settings::SparkSettings;
 use sheaf_sql_spec::stored_form::SESSION_HINT;
+use sheaf_table_spec::SqlDialect;
 
 use super::quotes::unquote;
 use crate::parser::{MAX_SQL_DEPTH, Token, TokenKind, check_length, match_parentheses};
@@ -46,12 +48,10 @@ pub(super) fn tokenize(sql: &str, settings: &SparkSettings) -> SqlResult<Rc<[Tok
 
 /// Returns the first token of `text`, or `None` for a comment, and its length.
 fn read_next(text: &str, settings: &mut Arc<SparkSettings>) -> SqlResult<(Option<TokenKind>, usize)> {
-    if text.starts_with("--") {
-        let is_end = |at: &usize| !(text[..*at].ends_with('\\') && text[*at..].starts_with('\n'));
-        return Ok((None, text.match_indices(['\n', '\r']).map(|(at, _)| at).find(is_end).unwrap_or(text.len())));
-    }
-    if text.starts_with("/*") {
-        let length = measure_comment(text)?;
+    if text.starts_with("--") || text.starts_with("/*") {
+        let Some(length) = measure_comment(text, SqlDialect::Spark) else {
+            return reject("the comment is not closed", "add `*/`");
+        };
         if text.starts_with(SESSION_HINT) {
             *settings = Arc::new(settings.apply_hint(&text[..length])?);
         }
@@ -85,20 +85,6 @@ fn check_no_variable(quoted: &str) -> SqlResult<()> {
         ),
         None => Ok(()),
     }
-}
-
-/// Returns the length of a block comment, which may contain others.
-fn measure_comment(text: &str) -> SqlResult<usize> {
-    let (mut depth, mut at) = (1, 2);
-    while depth > 0 {
-        (depth, at) = match &text.as_bytes()[at..] {
-            [] => return reject("the comment is not closed", "add `*/`"),
-            [b'/', b'*', next, ..] if *next != b'+' => (depth + 1, at + 2),
-            [b'*', b'/', ..] => (depth - 1, at + 2),
-            _ => (depth, at + 1),
-        };
-    }
-    Ok(at)
 }
 
 fn leading_word(text: &str) -> &str {

@@ -7,7 +7,7 @@ mod statement;
 
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::error::SqlResult;
-use sheaf_sql_spec::scanner::{Lexeme, LexemeKind, scan};
+use sheaf_sql_spec::scanner::{LexemeKind, SqlLexeme, scan};
 use sheaf_table_spec::SqlDialect;
 
 pub use self::printed_tree::PrintedNode;
@@ -49,8 +49,8 @@ fn print_rule(sql: &SqlQuery, rule: fn(&mut Parser<'_>) -> SqlResult<()>) -> Sql
 ///
 /// They are replaced before the statement is parsed, because they can stand for any literal, even a table's location.
 pub fn find_parameters(sql: &str) -> PrintedNode {
-    let lexemes: Vec<Lexeme<'_>> = scan(sql, SqlDialect::Spark).filter(|lexeme| lexeme.kind != LexemeKind::Comment).collect();
-    let is_name = |lexeme: &Lexeme<'_>| match lexeme.kind {
+    let lexemes: Vec<SqlLexeme<'_>> = scan(sql, SqlDialect::Spark).filter(|lexeme| lexeme.kind != LexemeKind::Comment).collect();
+    let is_name = |lexeme: &SqlLexeme<'_>| match lexeme.kind {
         LexemeKind::Word => !lexeme.text.starts_with(|c: char| c.is_ascii_digit()),
         _ => lexeme.text.starts_with('`'),
     };

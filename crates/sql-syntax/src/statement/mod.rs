@@ -17,7 +17,7 @@ pub mod table_change;
 use std::borrow::Cow;
 
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::error::{SqlResult, reject};
+use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
 use sheaf_sql_spec::scanner::{LexemeKind, scan};
 use sheaf_sql_spec::spark_settings::SessionHints;
 use sheaf_sql_spec::table_change::ChangeOperation;
@@ -169,10 +169,11 @@ fn parse_statement<G: Grammar>(parser: &mut Parser<'_, G>, sql: &SqlQuery) -> Sq
 
     let tree = parser.take_root(start, names);
     while parser.eat(";") {}
-    if *parser.peek(0) != TokenKind::End {
-        return reject("more than one SQL statement", "run them one by one");
+    match parser.peek(0) {
+        TokenKind::End => Ok(SqlStatement { sql: sql.clone(), session: parser.session.clone(), kind, tree }),
+        TokenKind::Invalid(error) => Err(SqlError::clone(error)),
+        _ => reject("more than one SQL statement", "run them one by one"),
     }
-    Ok(SqlStatement { sql: sql.clone(), session: parser.session.clone(), kind, tree })
 }
 
 /// Parses the CTEs before a statement that is no query. They become children of the root, so that they are in scope below it.

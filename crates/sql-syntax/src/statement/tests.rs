@@ -204,6 +204,18 @@ fn the_arguments_of_a_model_call_are_ordered_by_name() {
 }
 
 #[test]
+fn a_script_with_an_unclosed_comment_is_rejected() {
+    for dialect in DIALECTS {
+        for script in
+            ["SELECT 1; DELETE FROM e /* oops WHERE a = 1; SELECT 2", "SELECT 1; /* open", "SELECT 1; SELECT 2 /* /* */"]
+        {
+            let error = parse_script(&SqlQuery::new(dialect, script)).unwrap_err();
+            assert!(error.to_string().contains("comment"), "{dialect:?}: {script}: {error}");
+        }
+    }
+}
+
+#[test]
 fn an_error_in_a_script_has_its_line_and_column() {
     let script = "SELECT ';' FROM 'a.csv'; -- ;\n  DELETE FROM t WHERE a = 1; DROP TABLE t u";
     assert_eq!(parse_script(&SqlQuery::plain(script)).unwrap_err().path, "sql[2:43]");
