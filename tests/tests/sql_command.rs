@@ -159,6 +159,8 @@ fn an_embedded_cluster_runs_queries() {
     for pid in std::fs::read_to_string(sheaf.folder().join("pids")).unwrap().lines() {
         assert!(!sheaf_tests::process::is_running(pid.parse().unwrap()), "worker {pid} is still running");
     }
+    let marked = sheaf.run(&["sql", "\u{feff}SELECT 7 AS a", "--workers", "1", "-o", "csv"]).succeeded();
+    assert_eq!(marked.stdout, "a\n7\n");
     let run_without_cluster = |flags: &[&str]| {
         let mut command = sheaf.command(&sql_args(JOIN, flags));
         // Hide the contexts of the user who runs the tests.

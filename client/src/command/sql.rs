@@ -163,8 +163,10 @@ fn output_format(requested: Option<RowFormat>, output_path: Option<&Path>) -> Re
 fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, CommandError> {
     let default_limit = if format == RowFormat::Table { DEFAULT_TABLE_ROWS } else { 0 };
     let dialect = SqlDialect::from_name(&args.dialect).unwrap_or_default();
+    let text = read_statement(args.statement.as_deref())?;
     Ok(v1::RunQueryRequest {
-        sql: SqlQuery::from_input(&read_statement(args.statement.as_deref())?, dialect).encode(),
+        // Editors on Windows start a script with a byte order mark.
+        sql: SqlQuery::from_input(text.trim_start_matches('\u{feff}'), dialect).encode(),
         max_rows: args.limit.unwrap_or(default_limit),
         max_bytes: args.max_bytes.unwrap_or(0),
         explain: args.explain,
