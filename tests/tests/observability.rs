@@ -80,7 +80,7 @@ fn log(sheaf: &SheafRunner, name: &str) -> String {
     std::fs::read_to_string(log_file(sheaf, name)).unwrap_or_default()
 }
 
-fn metrics(address: &str) -> String {
+pub(crate) fn metrics(address: &str) -> String {
     let (status, text) = http_get(address, "/metrics").unwrap();
     assert_eq!(status, 200, "{text}");
     text
@@ -88,7 +88,7 @@ fn metrics(address: &str) -> String {
 
 /// Returns the value of one series.
 #[track_caller]
-fn value(text: &str, series: &str) -> f64 {
+pub(crate) fn value(text: &str, series: &str) -> f64 {
     let found = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     found.unwrap_or_else(|| panic!("{series} is not in\n{text}")).parse().unwrap()
 }

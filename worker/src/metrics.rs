@@ -32,6 +32,7 @@ struct MetricHandles {
     cache_bytes: GaugeMetric,
     spilled_bytes: GaugeMetric,
     peer_bytes: CounterMetric,
+    loop_messages: CounterMetric,
     state_written_bytes: CounterMetric,
     state_read_bytes: CounterMetric,
     state_discards: CounterMetric,
@@ -66,6 +67,7 @@ impl WorkerMetrics {
             cache_bytes: registry.gauge("cache_bytes", "Encoded shards in memory"),
             spilled_bytes: registry.gauge("spilled_bytes", "Encoded shards and per-shard state in the spill directory"),
             peer_bytes: registry.counter("peer_bytes_sent", "Bytes of partials and relayed broadcasts sent to other workers"),
+            loop_messages: registry.counter("loop_messages_sent", "Messages sent to other workers in step loops"),
             state_written_bytes: registry
                 .counter("state_spill_written_bytes", "Bytes of per-shard state written to the spill directory"),
             state_read_bytes: registry
@@ -149,6 +151,11 @@ impl WorkerMetrics {
     /// Counts bytes that another worker has fetched.
     pub(crate) fn record_peer_bytes(&self, bytes: usize) {
         self.inner.peer_bytes.inc_by(bytes as u64);
+    }
+
+    /// Counts a message to another member of a step loop.
+    pub(crate) fn record_loop_message(&self) {
+        self.inner.loop_messages.inc();
     }
 
     /// Counts bytes of per-shard state that were written to disk.

@@ -7,8 +7,9 @@
 //! The point `query N` holds a query that has completed N stages. Its tasks are still assigned to workers, but not sent.
 //! The point `fetch 0` holds workers' requests for stage specifications.
 //!
-//! Three points hold workers in the middle of their work: `compute 0` before they compute a step, `loop N` after N steps
-//! of a step loop, and `task 0` in a query task that has started. The file may have several points, one per line.
+//! Five points hold workers in the middle of their work: `compute 0` before they compute a step, `loop N` after N steps
+//! of a step loop, `hop N` after N hops of the exchange in such a step, `task 0` in a query task that has started, and
+//! `replica N` after N uploads of a backlog of shuffle files. The file may have several points, one per line.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -50,6 +51,16 @@ pub fn wait_while_held(phase: &str, completed_steps: u64) -> Result<u64, Executi
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Like [`wait_while_held`], for asynchronous code.
+pub async fn wait_in_task(phase: &'static str, completed_steps: u64) -> Result<(), ExecutionError> {
+    if is_enabled() {
+        tokio::task::spawn_blocking(move || wait_while_held(phase, completed_steps))
+            .await
+            .map_err(ExecutionError::internal)??;
+    }
+    Ok(())
 }
 
 /// Returns the line that holds `phase`, and its step.

@@ -85,7 +85,60 @@ impl<T> SharedMerger<T> {
         Ok(sum.or(tree.total().flatten()))
     }
 
+    /// Returns the fewest partials that another merger needs in place of the inserted ones. The range of an integer sum
+    /// tells only the number of its shards.
+    pub fn into_partials(self) -> Vec<(Range<u32>, Option<T>)> {
+        let MergeState { tree, sum, merged_shards } = self.state.into_inner().unwrap_or_else(PoisonError::into_inner);
+        match self.strategy {
+            MergeStrategy::Sum => vec![(0..merged_shards, sum)],
+            MergeStrategy::Tree => tree.into_blocks().into_iter().map(|(block, sum)| (block.range(self.shards), sum)).collect(),
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, MergeState<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    /// Merges 11 shards in two groups, and then the groups. Returns the total, and the number of the groups' partials.
+    fn merge_in_groups<T>(
+        strategy: MergeStrategy,
+        is_in_first_group: impl Fn(u32) -> bool,
+        leaf: impl Fn(u32) -> T,
+        merge: impl Fn(T, T) -> Result<T, LearnError>,
+    ) -> (T, usize) {
+        let [first, second, total] = [(); 3].map(|()| SharedMerger::new(11, strategy));
+        for shard in 0..11 {
+            let group = if is_in_first_group(shard) { &first } else { &second };
+            group.insert(shard..shard + 1, Some(leaf(shard)), &merge).unwrap();
+        }
+        let partials: Vec<_> = [second, first].into_iter().flat_map(SharedMerger::into_partials).collect();
+        let count = partials.len();
+        partials.into_iter().for_each(|(shards, partial)| total.insert(shards, partial, &merge).unwrap());
+        (total.take_total().unwrap().unwrap(), count)
+    }
+
+    #[test]
+    fn merging_in_groups_follows_the_reduction_tree() {
+        let merge = |left: String, right: String| Ok(format!("({left} {right})"));
+        let expected = "((((0 1) (2 3)) ((4 5) (6 7))) ((8 9) 10))";
+        for boundary in 0..=11 {
+            assert_eq!(
+                merge_in_groups(MergeStrategy::Tree, |shard| shard < boundary, |shard| shard.to_string(), merge).0,
+                expected
+            );
+        }
+        assert_eq!(merge_in_groups(MergeStrategy::Tree, |shard| shard % 3 == 1, |shard| shard.to_string(), merge).0, expected);
+    }
+
+    #[test]
+    fn scattered_shards_give_one_integer_sum() {
+        let merge = |left: u32, right: u32| Ok(left + right);
+        assert_eq!(merge_in_groups(MergeStrategy::Sum, |shard| shard % 3 == 1, |shard| shard, merge), (55, 2));
     }
 }

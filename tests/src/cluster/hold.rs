@@ -30,6 +30,16 @@ impl TestCluster {
         self.hold_at(&format!("loop {steps}"));
     }
 
+    /// Holds the members of a step loop after this many hops of an exchange.
+    pub fn hold_exchange_at(&self, hops: u64) {
+        self.hold_at(&format!("hop {hops}"));
+    }
+
+    /// Like [`Self::hold_query_at`], but also holds the upload of finished tasks' shuffle files, as its first point.
+    pub fn hold_query_and_replicas_at(&self, completed_stages: u64) {
+        self.hold_at(&format!("replica 0\nquery {completed_stages}"));
+    }
+
     /// Lets a training job begin its next step, and waits until a worker is held before computing it. The lease of that
     /// step does not go beyond `last_step`.
     pub fn hold_within_step(&mut self, job: &FollowedJob, last_step: u64) {

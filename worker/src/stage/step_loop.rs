@@ -8,6 +8,7 @@
 //! a loop does not change a bit of the result. [`sheaf_cluster_scheduler::step_loop`] describes the scheduler's side.
 
 mod group;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -108,6 +109,8 @@ struct StepLoop {
     stage: Arc<IterativeStage>,
     exchange_resources: ExchangeResources,
     replica: Arc<Mutex<Replica>>,
+    /// The position of this worker among the members.
+    position: usize,
     outbox: Arc<LoopOutbox>,
     /// The stream from each other member.
     streams: BTreeMap<u64, LoopStream>,
@@ -200,12 +203,25 @@ impl StepLoop {
         lock(&replica).iteration = 0;
         let exchange_resources = decode("resources of a lease", &request.lease.resources)?;
         let PushHeader { worker, step, .. } = request.header;
+        let position = request.lease.members.iter().position(|member| member.worker == worker);
+        let position = position.ok_or_else(|| ExecutionError::internal("the worker is not a member of its lease"))?;
         let outbox = request.held_partials.wait_for_outbox(step).await.map_err(|status| retryable(status.message()))?;
         let follow = v1::FollowLoopRequest { stage: Some((&request.header.stage).into()), step, worker, position: 0 };
         let others = request.lease.members.iter().map(|member| member.worker).filter(|member| *member != worker);
         let streams = others.map(|member| (member, LoopStream::new(member, follow.clone()))).collect();
         let (request, progress) = (Arc::clone(request), Arc::clone(progress));
-        Ok(Self { request, runner, stage, exchange_resources, replica, outbox, streams, started_at: Instant::now(), progress })
+        Ok(Self {
+            request,
+            runner,
+            stage,
+            exchange_resources,
+            replica,
+            position,
+            outbox,
+            streams,
+            started_at: Instant::now(),
+            progress,
+        })
     }
 
     /// Runs the steps, returns the state to the coordinator, and keeps the replica.

@@ -1,178 +1,278 @@
 //! The exchange within a step loop: a reduce-scatter of the partial results (partials), followed by an all-gather.
 //!
-//! A step has two *phases*. In the first, each member pushes the pieces of its partials to the owners of their
-//! partitions, and keeps its own pieces without encoding them. In the second, each owner merges and reduces its
-//! partitions, and pushes the results to all members, which update their replicas of the state. If the algorithm does
-//! not partition a step, one member merges the whole partials, and their total is its result.
+//! First the pieces of the partials travel to the owners of their partitions, and are merged on the way (see
+//! [`super::routes`]). Each owner reduces its partitions, and the results travel back to all members, which update
+//! their replicas of the state. If the algorithm does not partition a step, one member owns the whole partials, and
+//! their total is its result. Each hop in either direction is a *phase*.
 //!
 //! Each result also says how much time the lease has used on its owner's clock. All members see the same results, so
 //! they stop after the same step.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use sheaf_cluster_runtime::hold;
 use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_errors::ExecutionError;
+use sheaf_learn_core::algorithm::MergeStrategy;
 use sheaf_learn_core::parallel::map_in_pool;
 use sheaf_learn_core::program::ErasedPartial;
 use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
 use sheaf_learn_core::shared_merger::SharedMerger;
 use sheaf_proto::v1::{BlockValue, FollowLoopResponse, LoopStatus, ShardRange, TimeUsed};
 
+use super::routes::{ExchangeRoutes, HopEdges};
 use super::{LoopError, Replica, StepLoop};
 use crate::compute_result::ComputeResult;
 use crate::error::retryable;
 use crate::stage::iterative_stage::{BroadcastWriteGuard, RangePartials};
 use crate::stage::timing::elapsed_nanos;
 
-/// The total size from which the pieces of a partition are decoded and merged on several threads.
+/// The total size from which pieces are decoded and merged on several threads.
 const MIN_PARALLEL_BYTES: usize = 64 << 10;
+/// Pieces up to this size are forwarded on the receiving task, which saves two thread switches.
+const MAX_INLINE_BYTES: usize = 256 << 10;
+/// The number of phases that are set aside for each step. It exceeds twice the hops of any cluster.
+const PHASES_PER_STEP: u64 = 64;
 
-/// A step whose partials are divided among the owners.
-#[derive(Default)]
+/// The encoded pieces for each parent in a hop.
+type OutgoingPieces = BTreeMap<usize, Vec<BlockValue>>;
+
+/// A step whose pieces are on their way to the owners.
 pub(super) struct ScatteredStep {
     iteration: u64,
     /// The number of partitions, if the algorithm has planned any.
     planned_partitions: Option<usize>,
-    /// The other members that own a partition.
-    other_owners: BTreeSet<u64>,
-    /// The encoded pieces for those of them that need partials.
-    outgoing: BTreeMap<u64, Vec<BlockValue>>,
-    owned: BTreeMap<u32, OwnedPartition>,
-    /// The reservation for the outgoing pieces.
+    routes: ExchangeRoutes,
+    /// The members that own a partition.
+    owners: BTreeSet<usize>,
+    /// Those of them that need partials.
+    merging_owners: BTreeSet<usize>,
+    /// The tasks of this member's own partitions.
+    tasks: BTreeMap<u32, OwnerTask>,
+    /// The merged pieces of each partition that this member has not passed on.
+    sums: BTreeMap<u32, SharedMerger<ErasedPartial>>,
+    /// The messages of the next hop.
+    outgoing: OutgoingPieces,
+    /// The reservation for the messages of the first hop. Those of later hops are smaller.
     grant: Option<MemoryGrant>,
-}
-
-/// A partition that this member owns.
-struct OwnedPartition {
-    task: OwnerTask,
-    own_pieces: Vec<(Range<u32>, Option<ErasedPartial>)>,
-    received_pieces: Vec<BlockValue>,
 }
 
 /// A step whose results have all arrived.
 pub(super) struct GatheredStep {
     planned_partitions: Option<usize>,
-    /// The message of each owner.
-    results: Vec<FollowLoopResponse>,
+    results: Vec<BlockValue>,
+    /// The most time that any owner has used.
+    time_used: TimeUsed,
 }
 
 impl StepLoop {
-    /// Splits this member's partials, and encodes the pieces that other members own.
+    /// Splits this member's partials, and encodes the pieces of the first hop.
     pub(super) fn scatter(
         &self,
         partials: RangePartials,
         plan: Option<ExchangePlan>,
         iteration: u64,
     ) -> Result<ScatteredStep, ExecutionError> {
-        let mut split_partials = Vec::new();
-        for (shards, partial) in partials {
-            let pieces = match (partial, &plan) {
-                (Some(partial), Some(plan)) => self.stage.split_partial(partial.value, &plan.routing)?,
-                (partial, _) => vec![partial.map(|partial| partial.value)],
-            };
-            split_partials.push((shards, pieces));
-        }
-        let planned_partitions = plan.as_ref().map(|plan| plan.tasks.len());
-        let whole_partial = || vec![Some(OwnerTask { request: Vec::new(), needs_partials: true })];
-        let mut step = ScatteredStep { iteration, planned_partitions, ..ScatteredStep::default() };
-        let mut outgoing = Vec::new();
-        for (partition, task) in (0u32..).zip(plan.map_or_else(whole_partial, |plan| plan.tasks)) {
+        let program = self.stage.program();
+        let create_merger = || SharedMerger::new(self.stage.count_shards(), program.merge_strategy());
+        // Floats merge only with their neighbors in the reduction tree, so a hop may have to forward them unmerged. An
+        // algorithm partitions them only if they are large, and then bytes matter more than messages.
+        let is_direct = plan.is_some() && program.merge_strategy() == MergeStrategy::Tree;
+        let create_routes = if is_direct { ExchangeRoutes::direct } else { ExchangeRoutes::along_trees };
+        let mut step = ScatteredStep {
+            iteration,
+            planned_partitions: plan.as_ref().map(|plan| plan.tasks.len()),
+            routes: create_routes(self.position, self.request.lease.members.len()),
+            owners: BTreeSet::new(),
+            merging_owners: BTreeSet::new(),
+            tasks: BTreeMap::new(),
+            sums: BTreeMap::new(),
+            outgoing: OutgoingPieces::new(),
+            grant: None,
+        };
+
+        let (routing, tasks) = match plan {
+            Some(plan) => (Some(plan.routing), plan.tasks),
+            None => (None, vec![Some(OwnerTask { request: Vec::new(), needs_partials: true })]),
+        };
+        for (partition, task) in (0u32..).zip(tasks) {
             let Some(task) = task else { continue };
-            let needed = split_partials.iter_mut().filter(|_| task.needs_partials);
-            let pieces =
-                needed.map(|(shards, pieces)| (shards.clone(), pieces.get_mut(partition as usize).and_then(Option::take)));
             let owner = self.find_owner(partition);
-            if owner == self.request.header.worker {
-                let own_pieces = pieces.collect();
-                step.owned.insert(partition, OwnedPartition { task, own_pieces, received_pieces: Vec::new() });
-                continue;
-            }
-            step.other_owners.insert(owner);
-            outgoing.extend(pieces.map(|(shards, piece)| (owner, partition, shards, piece)));
-            // The owner waits for a message even from a member without shards.
+            step.owners.insert(owner);
             if task.needs_partials {
-                step.outgoing.entry(owner).or_default();
+                step.merging_owners.insert(owner);
+                step.sums.insert(partition, create_merger());
+            }
+            if owner == self.position {
+                step.tasks.insert(partition, task);
             }
         }
-        let encoded = map_in_pool(outgoing, /* is_large */ true, |(owner, partition, shards, piece)| {
-            let range = Some(ShardRange { start: shards.start, end: shards.end });
-            (owner, BlockValue { range, ..label_value(partition, piece.map(ErasedPartial::into_bytes)) })
-        });
-        // This is cached memory, because other operations would wait for working memory to be released.
-        let bytes = encoded.iter().map(|(_, piece)| piece.value.len() as u64).sum();
-        step.grant = self.runner.resources().cache.reserve_with_eviction(bytes);
-        for (owner, piece) in encoded {
-            step.outgoing.entry(owner).or_default().push(piece);
+
+        // Merge before splitting, so that scattered shards cost no more than contiguous ones.
+        let own_sum = create_merger();
+        for (shards, partial) in partials {
+            own_sum.insert(shards, partial.map(|partial| partial.value), |left, right| program.merge(left, right))?;
         }
+        for (shards, partial) in own_sum.into_partials() {
+            let mut pieces = match (partial, &routing) {
+                (Some(partial), Some(routing)) => self.stage.split_partial(partial, routing)?,
+                (partial, _) => vec![partial],
+            };
+            for (partition, sum) in &step.sums {
+                let piece = pieces.get_mut(*partition as usize).and_then(Option::take);
+                sum.insert(shards.clone(), piece, |left, right| program.merge(left, right))?;
+            }
+        }
+
+        self.encode_hop(&mut step, 0);
+        // This is cached memory, because other operations would wait for working memory to be released.
+        let bytes = step.outgoing.values().map(|pieces| count_bytes(pieces) as u64).sum();
+        step.grant = self.runner.resources().cache.reserve_with_eviction(bytes);
         Ok(step)
     }
 
-    fn find_owner(&self, partition: u32) -> u64 {
-        let members = &self.request.lease.members;
+    /// Returns the position of the member that owns a partition.
+    fn find_owner(&self, partition: u32) -> usize {
         // The stage's number spreads the first partitions of concurrent stages over different workers.
-        members[(partition as usize + self.request.header.stage.number as usize) % members.len()].worker
+        (partition as usize + self.request.header.stage.number as usize) % self.request.lease.members.len()
     }
 
-    /// Runs both phases of a step.
-    pub(super) async fn exchange(self: &Arc<Self>, step: ScatteredStep) -> Result<GatheredStep, LoopError> {
-        let ScatteredStep { iteration, planned_partitions, other_owners, outgoing, mut owned, grant: _grant } = step;
-        let piece_phase = 2 * iteration;
-        let result_phase = piece_phase + 1;
-        let max_bytes = self.runner.resources().upload_bytes();
-        let needs_pieces = owned.values().any(|partition| partition.task.needs_partials);
-        let has_barrier = needs_pieces || !outgoing.is_empty();
-        for (owner, values) in outgoing {
-            self.outbox.send(owner, FollowLoopResponse { values, phase: piece_phase, ..Default::default() }, max_bytes);
-        }
-        if needs_pieces {
-            let messages = try_join_all(self.streams.keys().map(|member| self.receive(*member, piece_phase))).await?;
-            for piece in messages.into_iter().flat_map(|message| message.values) {
-                let partition = piece.partition.and_then(|partition| owned.get_mut(&partition));
-                partition.ok_or_else(|| LoopError::Step(mislabeled_error()))?.received_pieces.push(piece);
+    /// Moves the sums that leave this member in a hop into the outgoing messages.
+    fn encode_hop(&self, step: &mut ScatteredStep, hop: u32) {
+        let mut pieces = Vec::new();
+        for (parent, owners) in step.routes.list_parents(hop, &step.merging_owners) {
+            // The parent waits for a message even from a member without shards.
+            step.outgoing.insert(parent, Vec::new());
+            for (partition, sum) in step.sums.extract_if(.., |partition, _| owners.contains(&self.find_owner(*partition))) {
+                pieces.extend(sum.into_partials().into_iter().map(|(shards, piece)| (parent, partition, shards, piece)));
             }
         }
-        let mut results = Vec::new();
-        if !owned.is_empty() {
-            let reduce = move |this: &Self, replica: &mut Replica, broadcasts: &mut BroadcastWriteGuard| {
-                this.reduce(replica, broadcasts, owned, planned_partitions.is_some()).map_err(LoopError::Step)
+        let encoded = map_in_pool(pieces, /* is_large */ true, |(parent, partition, shards, piece)| {
+            let range = Some(ShardRange { start: shards.start, end: shards.end });
+            (parent, BlockValue { range, ..label_value(partition, piece.map(ErasedPartial::into_bytes)) })
+        });
+        for (parent, piece) in encoded {
+            step.outgoing.entry(parent).or_default().push(piece);
+        }
+    }
+
+    /// Runs all phases of a step.
+    pub(super) async fn exchange(self: &Arc<Self>, mut step: ScatteredStep) -> Result<GatheredStep, LoopError> {
+        let hops = step.routes.count_hops();
+        let first_phase = step.iteration * PHASES_PER_STEP;
+
+        // The reduce-scatter. The pieces of the last hop are merged together with the reduction.
+        let mut received = self.exchange_pieces(&mut step, 0).await?;
+        for hop in 1..hops {
+            let is_small = count_bytes(&received) <= MAX_INLINE_BYTES;
+            let forward = move |this: &Self| -> Result<ScatteredStep, LoopError> {
+                let start_time = Instant::now();
+                this.merge_pieces(&step, received).map_err(LoopError::Step)?;
+                this.encode_hop(&mut step, hop);
+                this.record_work(ComputeResult { merge_ns: elapsed_nanos(start_time), ..ComputeResult::default() });
+                Ok(step)
             };
-            let values = self.on_pool(reduce).await?;
-            let message =
-                FollowLoopResponse { values, has_more: false, phase: result_phase, time_used: self.measure_time().into() };
-            self.streams.keys().for_each(|member| self.outbox.send(*member, message.clone(), max_bytes));
-            results.push(message);
+            step = if is_small { forward(self)? } else { self.on_pool(move |this, _, _| forward(this)).await? };
+            received = self.exchange_pieces(&mut step, hop).await?;
         }
-        results.extend(try_join_all(other_owners.into_iter().map(|owner| self.receive(owner, result_phase))).await?);
-        // The result of an owner that had the pieces of all members shows that they have completed the earlier steps.
+
+        let routes = step.routes;
+        let owners = std::mem::take(&mut step.owners);
+        let has_barrier = !step.merging_owners.is_empty();
+        let _grant = step.grant.take();
+        let mut gathered =
+            GatheredStep { planned_partitions: step.planned_partitions, results: Vec::new(), time_used: TimeUsed::Part };
+        if !step.tasks.is_empty() {
+            let reduce = move |this: &Self, replica: &mut Replica, broadcasts: &mut BroadcastWriteGuard| {
+                this.reduce(replica, broadcasts, step, received).map_err(LoopError::Step)
+            };
+            gathered.results = self.on_pool(reduce).await?;
+            gathered.time_used = self.measure_time();
+        }
+
+        // The all-gather.
+        let first_result_phase = first_phase + u64::from(hops);
+        for (phase, hop) in (first_result_phase..).zip((0..hops).rev()) {
+            hold_at_hop(phase).await?;
+            for (child, owners) in routes.list_children(hop, &owners) {
+                let is_due = |result: &&BlockValue| result.partition.is_some_and(|part| owners.contains(&self.find_owner(part)));
+                let values = gathered.results.iter().filter(is_due).cloned().collect();
+                self.send(child, FollowLoopResponse { values, has_more: false, phase, time_used: gathered.time_used.into() });
+            }
+            for message in self.receive(routes.list_parents(hop, &owners), phase).await? {
+                gathered.time_used = gathered.time_used.max(message.time_used());
+                gathered.results.extend(message.values);
+            }
+        }
+
+        // The results contain the pieces of all members, so all of them have received every message before the results.
         if has_barrier {
-            self.outbox.release_before(result_phase);
+            self.outbox.release_before(first_result_phase);
         }
-        Ok(GatheredStep { planned_partitions, results })
+        Ok(gathered)
     }
 
-    async fn receive(&self, member: u64, phase: u64) -> Result<FollowLoopResponse, LoopError> {
-        let message = self.streams[&member].receive(&self.request.exchange.peers, phase).await;
-        message.map_err(|status| LoopError::Step(retryable(&format!("read from worker {member}: {}", status.message()))))
+    /// Sends the outgoing pieces of a hop, and returns those that arrive in it.
+    async fn exchange_pieces(&self, step: &mut ScatteredStep, hop: u32) -> Result<Vec<BlockValue>, LoopError> {
+        let phase = step.iteration * PHASES_PER_STEP + u64::from(hop);
+        hold_at_hop(phase).await?;
+        for (parent, values) in std::mem::take(&mut step.outgoing) {
+            self.send(parent, FollowLoopResponse { values, phase, ..Default::default() });
+        }
+        let messages = self.receive(step.routes.list_children(hop, &step.merging_owners), phase).await?;
+        Ok(messages.into_iter().flat_map(|message| message.values).collect())
     }
 
-    /// Merges and reduces the partitions that this member owns.
+    fn send(&self, position: usize, message: FollowLoopResponse) {
+        let resources = self.runner.resources();
+        resources.metrics.record_loop_message();
+        self.outbox.send(self.request.lease.members[position].worker, message, resources.upload_bytes());
+    }
+
+    /// Waits for the message of each of the neighbors.
+    async fn receive(&self, neighbors: HopEdges, phase: u64) -> Result<Vec<FollowLoopResponse>, LoopError> {
+        let receive = |position: usize| async move {
+            let worker = self.request.lease.members[position].worker;
+            let message = self.streams[&worker].receive(&self.request.exchange.peers, phase).await;
+            message.map_err(|status| LoopError::Step(retryable(&format!("read from worker {worker}: {}", status.message()))))
+        };
+        try_join_all(neighbors.into_keys().map(receive)).await
+    }
+
+    /// Adds received pieces to the sums of their partitions.
+    fn merge_pieces(&self, step: &ScatteredStep, pieces: Vec<BlockValue>) -> Result<(), ExecutionError> {
+        let program = self.stage.program();
+        let sums = &step.sums;
+        let is_large = count_bytes(&pieces) >= MIN_PARALLEL_BYTES;
+        let outcomes = map_in_pool(pieces, is_large, |piece| {
+            let sum = piece.partition.and_then(|partition| sums.get(&partition)).ok_or_else(mislabeled_error)?;
+            let ShardRange { start, end } = piece.range.ok_or_else(mislabeled_error)?;
+            let partial = piece.present.then(|| program.decode_partial(&piece.value)).transpose()?;
+            Ok(sum.insert(start..end, partial, |left, right| program.merge(left, right))?)
+        });
+        outcomes.into_iter().collect()
+    }
+
+    /// Merges the last pieces, and reduces the partitions that this member owns.
     fn reduce(
         &self,
         replica: &mut Replica,
         broadcasts: &BroadcastWriteGuard,
-        owned: BTreeMap<u32, OwnedPartition>,
-        is_planned: bool,
+        step: ScatteredStep,
+        last_pieces: Vec<BlockValue>,
     ) -> Result<Vec<BlockValue>, ExecutionError> {
         let start_time = Instant::now();
+        self.merge_pieces(&step, last_pieces)?;
+
+        let algorithm = self.stage.program().as_reduce_scatter().filter(|_| step.planned_partitions.is_some());
         let mut results = Vec::new();
-        for (partition, OwnedPartition { task, own_pieces, received_pieces }) in owned {
-            let total = if task.needs_partials { self.merge_pieces(own_pieces, received_pieces)? } else { None };
-            let result = match self.stage.program().as_reduce_scatter().filter(|_| is_planned) {
+        for (partition, task) in step.tasks {
+            let total = step.sums.get(&partition).map(SharedMerger::take_total).transpose()?.flatten();
+            let result = match algorithm {
                 Some(algorithm) => {
                     let (cache, grant) = replica.owner_caches.entry(partition).or_default();
                     let result = algorithm.reduce_partition(&task.request, broadcasts.variables(), total, cache);
@@ -188,24 +288,6 @@ impl StepLoop {
         Ok(results)
     }
 
-    fn merge_pieces(
-        &self,
-        own_pieces: Vec<(Range<u32>, Option<ErasedPartial>)>,
-        received_pieces: Vec<BlockValue>,
-    ) -> Result<Option<ErasedPartial>, ExecutionError> {
-        let program = self.stage.program();
-        let merger = SharedMerger::new(self.stage.count_shards(), program.merge_strategy());
-        let insert = |shards, piece| merger.insert(shards, piece, |left, right| program.merge(left, right));
-        own_pieces.into_iter().try_for_each(|(shards, piece)| insert(shards, piece))?;
-        let is_large = received_pieces.iter().map(|piece| piece.value.len()).sum::<usize>() >= MIN_PARALLEL_BYTES;
-        let outcomes = map_in_pool(received_pieces, is_large, |piece| {
-            let ShardRange { start, end } = piece.range.ok_or_else(mislabeled_error)?;
-            Ok(insert(start..end, piece.present.then(|| program.decode_partial(&piece.value)).transpose()?)?)
-        });
-        outcomes.into_iter().collect::<Result<(), ExecutionError>>()?;
-        Ok(merger.take_total()?)
-    }
-
     /// Updates the replica, and returns the status of the loop if the step was its last.
     pub(super) fn apply_results(
         &self,
@@ -216,7 +298,7 @@ impl StepLoop {
         let program = self.stage.program();
         let start_time = Instant::now();
         let mut results: Vec<Option<&[u8]>> = vec![None; step.planned_partitions.unwrap_or(1)];
-        for result in step.results.iter().flat_map(|message| &message.values) {
+        for result in &step.results {
             let slot = result.partition.and_then(|partition| results.get_mut(partition as usize));
             *slot.ok_or_else(|| LoopError::Step(mislabeled_error()))? = result.present.then_some(&result.value[..]);
         }
@@ -225,9 +307,17 @@ impl StepLoop {
             None => program.update(&mut replica.state, results[0].map(|total| program.decode_partial(total)).transpose()?)?,
         };
         self.record_work(ComputeResult { merge_ns: elapsed_nanos(start_time), ..ComputeResult::default() });
-        let time_used = step.results.iter().map(FollowLoopResponse::time_used).max().unwrap_or(TimeUsed::Part);
-        self.end_step(replica, broadcasts, progress, time_used)
+        self.end_step(replica, broadcasts, progress, step.time_used)
     }
+}
+
+/// Waits while a test holds the hop of a phase.
+async fn hold_at_hop(phase: u64) -> Result<(), LoopError> {
+    hold::wait_in_task("hop", phase % PHASES_PER_STEP).await.map_err(LoopError::Step)
+}
+
+fn count_bytes(values: &[BlockValue]) -> usize {
+    values.iter().map(|value| value.value.len()).sum()
 }
 
 fn label_value(partition: u32, value: Option<Vec<u8>>) -> BlockValue {
