@@ -5,8 +5,10 @@
 use std::path::Path;
 
 use serde_json::Value;
-use sheaf_tests::cluster::FollowedJob;
+use sheaf_tests::cluster::{FollowedJob, JobLogLine, WorkerLaunchOptions};
 use sheaf_tests::{ClusterOptions, GroupNetwork, SheafRunner, TestCluster, write_parts};
+
+use crate::observability::{metrics, value};
 
 const TREES: u64 = 100;
 
@@ -224,5 +226,108 @@ fn check_sharing_and_cancellation(workers: usize, settings: &str) {
     wait_for_loop(&mut cluster, &long);
     cluster.run(&["jobs", "cancel", &long.id]).succeeded();
     assert_eq!(cluster.wait_end(&long)["state"], "cancelled");
+    cluster.finish();
+}
+
+/// Writes a job whose rows have 32 numeric features, so that up to 16 workers own a slice of its histograms.
+fn write_wide_job(cluster: &TestCluster, rows: usize, model: &str) {
+    write_parts(&cluster.folder().join("data"), 11, rows);
+    let features: Vec<String> = (0..32).map(|index| format!("(id * {}) % 101 / 50.0 AS x{index}", 2 * index + 3)).collect();
+    let features = features.join(", ");
+    let job = format!(
+        "version: 1\nname: wide\nshard_rows: 64\ntables: {{rows: data/}}\nprepare: SELECT id, label, {features} FROM rows"
+    );
+    cluster.write("job.yaml", &format!("{job}\n{model}\n"));
+}
+
+const WIDE_TREES: &str =
+    "columns: {target: label, key: id}\ntrain: {algorithm: gradient_boosting, task: binary, trees: 6, max_leaves: 8}";
+
+fn train_on_one_worker(cluster: &TestCluster) -> String {
+    let embedded = SheafRunner::new(crate::program());
+    let job = cluster.folder().join("job.yaml");
+    embedded.run_job(job.to_str().unwrap(), "store", &["--workers", "1"]).sha256()
+}
+
+/// Trains on a new cluster. Returns the job's rounds and steps, and the messages between the workers.
+fn count_messages(workers: usize, reduce_scatter: &str, model: &str) -> (u64, u64, u64) {
+    let setup =
+        ClusterOptions::workers(0).without_speculation().with_coordinator_arguments(&["--reduce-scatter", reduce_scatter]);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
+    let arguments = ["--admin", "127.0.0.1:0"].map(str::to_owned).to_vec();
+    for worker in 1..=workers {
+        cluster.start_worker_with(worker, WorkerLaunchOptions { arguments: arguments.clone(), ..WorkerLaunchOptions::default() });
+    }
+    (1..=workers).for_each(|worker| _ = cluster.wait_joined(worker));
+    write_wide_job(&cluster, 400 * workers, model);
+    let job = cluster.submit("job.yaml", &[]);
+    let status = cluster.wait_end(&job);
+    assert_eq!(cluster.model_hash(&status), train_on_one_worker(&cluster));
+    let (rounds, steps, contributors) = count_work(&status["result"], "train");
+    assert_eq!(contributors, workers);
+
+    let mut messages = 0;
+    for worker in 1..=workers {
+        let log = cluster.worker(worker).read_log();
+        let opened: Value = serde_json::from_str(log.lines().find(|line| line.contains("admin port open")).unwrap()).unwrap();
+        messages += value(&metrics(opened["address"].as_str().unwrap()), "sheaf_loop_messages_sent_total") as u64;
+    }
+    cluster.finish();
+    (rounds, steps, messages)
+}
+
+fn check_messages_per_step(workers: usize, max_messages: u64) {
+    let (rounds, steps, messages) = count_messages(workers, "always", WIDE_TREES);
+    assert!(rounds < steps / 3, "{rounds} rounds for {steps} steps");
+    // Every member sends at least once in each step of a loop.
+    let expected = workers as u64 * (steps - rounds)..=max_messages * steps;
+    assert!(expected.contains(&messages), "{messages} messages in {steps} steps");
+}
+
+#[test]
+fn sixteen_workers_send_at_most_192_messages_per_step() {
+    check_messages_per_step(16, 192);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn messages_per_step_grow_as_n_log_n() {
+    for workers in [32, 64] {
+        check_messages_per_step(workers, 3 * workers as u64 * u64::from(workers.ilog2()));
+    }
+}
+
+#[test]
+fn kmeans_and_narrow_linear_models_run_in_loops_along_one_tree() {
+    let kmeans = "columns: {key: id, ignore: [label]}\ntrain: {algorithm: kmeans, k: 12, tolerance: 0, max_iterations: 100}";
+    let logistic = "columns: {target: label, key: id}\ntrain: {algorithm: logistic_regression, solver: lbfgs, l2: 0.0001}";
+    for model in [kmeans, logistic] {
+        let (rounds, steps, messages) = count_messages(6, "auto", model);
+        assert!(rounds <= 30 && rounds < steps / 2, "{rounds} rounds for {steps} steps of {model}");
+        assert!((1..=2 * 5 * steps).contains(&messages), "{messages} messages in {steps} steps of {model}");
+    }
+}
+
+#[test]
+fn a_worker_killed_at_each_hop_of_an_exchange_does_not_change_the_model() {
+    // Six workers need two hops to the owners, and two hops back.
+    let setup = ClusterOptions::workers(6).without_speculation().with_coordinator_arguments(&["--reduce-scatter", "always"]);
+    let mut cluster = TestCluster::start(Path::new(crate::program()), setup);
+    write_wide_job(&cluster, 2_400, WIDE_TREES);
+    let undisturbed = train_on_one_worker(&cluster);
+    for hop in 0..4 {
+        let worker = hop as usize + 1;
+        cluster.hold_exchange_at(hop);
+        let job = cluster.submit("job.yaml", &[]);
+        cluster.wait_held(&job);
+        cluster.kill_worker(worker);
+        // A member whose neighbor is gone may report that before the coordinator notices the loss.
+        let is_aborted = |line: &JobLogLine| line.text.contains("the steps of the current lease are computed again");
+        cluster.wait_until("the end of the loop", |_| job.lines().iter().any(is_aborted).then_some(()));
+        cluster.release_hold();
+        assert_eq!(cluster.wait_model(&job), undisturbed, "hop {hop}");
+        cluster.start_worker(worker);
+        cluster.wait_joined(worker);
+    }
     cluster.finish();
 }

@@ -37,6 +37,8 @@ const STALLED_TOLERANCE: f64 = 1e-6;
 const SEPARATION_LOSS: f64 = 1e-7;
 /// Partials with fewer sums than this are ignored in memory accounting.
 const NEGLIGIBLE_SUM_COUNT: usize = 1 << 16;
+/// The most coefficients of a model that several workers train in step loops.
+const MAX_NARROW_COEFFICIENTS: usize = 256;
 /// The maximum number of coefficients for which a Gram matrix or Hessian is sent between processes.
 const MAX_GRAM_WIDTH: usize = 2048;
 /// The maximum number of features listed in one warning.
@@ -189,6 +191,10 @@ impl DistributedAlgorithm for GlmLearner {
 
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         Some(self)
+    }
+
+    fn is_state_replicable(&self) -> bool {
+        is_narrow(self.schema.width() + 1)
     }
 
     fn step_input(&self, state: &GlmState) -> GlmStepInput {
@@ -600,6 +606,11 @@ fn read_rows<'s>(
 /// Returns the size in bytes of `sum_count` floats, or 0 if it is negligible.
 pub(super) fn estimate_sum_bytes(sum_count: usize) -> usize {
     if sum_count < NEGLIGIBLE_SUM_COUNT { 0 } else { sum_count * size_of::<f64>() }
+}
+
+/// Returns whether even the Hessian of this many coefficients is small, so that every worker can repeat the update.
+pub(super) fn is_narrow(coefficients: usize) -> bool {
+    coefficients <= MAX_NARROW_COEFFICIENTS
 }
 
 /// Returns whether there are too many coefficients for a second-order solver.

@@ -24,7 +24,7 @@ use sheaf_numeric::math;
 use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::simd::SimdLevel;
 
-use super::glm::{estimate_sum_bytes, format_name_list};
+use super::glm::{estimate_sum_bytes, format_name_list, is_narrow};
 use super::linear_messages::LinearFunction;
 use super::linear_objective::{ElasticNet, standardize_gradient};
 use super::softmax_hessian::{self, ClassTargets, compute_hessian_sums};
@@ -382,6 +382,10 @@ impl DistributedAlgorithm for SoftmaxLearner {
 
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         Some(self)
+    }
+
+    fn is_state_replicable(&self) -> bool {
+        is_narrow(self.class_count() * self.coordinates_per_class())
     }
 
     fn step_input(&self, state: &SoftmaxState) -> SoftmaxStepInput {

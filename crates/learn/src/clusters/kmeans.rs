@@ -38,6 +38,8 @@ const SHARED_ITERATIONS: u32 = 3;
 const MAX_CENTER_VALUES: usize = 1 << 24;
 /// The maximum total number of candidate coordinates for which the rows nearest to each candidate are summed.
 const MAX_CANDIDATE_SUMS: usize = 1 << 20;
+/// The maximum total number of coordinates of the centers of all starts for which several workers run step loops.
+const MAX_REPLICATED_VALUES: usize = 1 << 17;
 
 /// The k-means learner.
 #[derive(Debug, Clone)]
@@ -392,6 +394,10 @@ impl DistributedAlgorithm for KMeans {
             iterations: 0,
             converged: false,
         })
+    }
+
+    fn is_state_replicable(&self) -> bool {
+        self.k.saturating_mul(self.starts).saturating_mul(self.schema.width()) <= MAX_REPLICATED_VALUES
     }
 
     fn step_input(&self, state: &KMeansState) -> KMeansStepInput {

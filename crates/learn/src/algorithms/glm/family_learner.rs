@@ -269,6 +269,10 @@ impl DistributedAlgorithm for FamilyLearner {
         Some(self)
     }
 
+    fn is_state_replicable(&self) -> bool {
+        self.base.is_state_replicable()
+    }
+
     fn step_input(&self, state: &FamilyState) -> Self::StepInput {
         (self.base.step_input(&state.fit), state.likelihood, state.fit.status != OptimizerStatus::Continue)
     }
