@@ -124,6 +124,31 @@ class Exchange(QueryCase):
         self.assertAlmostEqual(total(stages, "shuffled_bytes") / (1000 * ROWS), 1.05, delta=0.05)
         self.assertEqual(total(stages, "spilled_bytes"), 0)
 
+    def test_a_large_job_packs_its_shuffled_columns(self):
+        rng = np.random.default_rng(115)
+        rows = 100_000
+        columns = {
+            "id": rng.permutation(rows),
+            "k": pa.array(rng.integers(5000, size=rows), mask=rng.random(rows) < 0.05),
+            "price": rng.integers(100_000, size=rows) / 100,
+            "day": pa.array((20_000 + rng.integers(90, size=rows)) * 86_400_000_000, pa.timestamp("us", "UTC")),
+            "country": [f"country {number}" for number in rng.integers(40, size=rows)],
+        }
+        # The unread column makes the file large enough for compression.
+        table = pa.table(columns | {"unused": [rng.bytes(170) for _ in range(rows)]})
+        pq.write_table(table, self.folder / "large.parquet")
+        prepare = f"SELECT {', '.join(columns)}, count(*) OVER (PARTITION BY id) AS n FROM large"
+        self.write("packed", tables={"large": "large.parquet"}, prepare=prepare, write={"prepared": "packed"})
+        stages = self.ask("run packed.yaml --workers 2 --threads 1 --memory 1GiB")["query_stages"]
+
+        expected = table.select(list(columns))
+        found = pq.read_table(self.folder / "packed", columns=list(columns)).cast(expected.schema)
+        self.assertEqual(found.sort_by("id"), expected.sort_by("id"))
+        lz4 = pa.BufferOutputStream()
+        with pa.ipc.new_stream(lz4, expected.schema, options=pa.ipc.IpcWriteOptions(compression="lz4")) as writer:
+            writer.write_table(expected)
+        self.assertLess(stages[0]["shuffled_bytes"], 0.7 * lz4.getvalue().size)
+
     def test_a_query_that_runs_out_of_memory_restarts_in_stages_in_full_tier(self):
         # The planner cannot know that the build side has 160 MB.
         wide = "SELECT id, repeat(CAST(id % 10 AS VARCHAR), 8000) AS text FROM events"

@@ -21,6 +21,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use prost::Message;
 use sheaf_data_storage::error::{DataError, is_store_outage};
+use sheaf_sql_operators::shuffle::packing::{unpack_batch, unpack_schema};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
@@ -247,7 +248,11 @@ fn decode_block(chunks: Chunks) -> Batches {
         Ok(()) => fetch_error("the transfer has ended"),
         Err(unsent) => unsent.0,
     });
-    let batches = BlockDataStream::try_new(chunks).try_flatten_stream();
+    let unpack = |batches: BlockDataStream<_>| match unpack_schema(&batches.schema) {
+        Some(schema) => batches.map(move |packed| unpack_batch(&packed?, &schema)).boxed(),
+        None => batches.boxed(),
+    };
+    let batches = BlockDataStream::try_new(chunks).map_ok(unpack).try_flatten_stream();
     batches.map_err(move |error| received.try_recv().unwrap_or(error)).boxed()
 }
 

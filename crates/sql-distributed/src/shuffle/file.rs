@@ -1,7 +1,8 @@
 //! Shuffle files: each task appends its output to one file, once, and ends it with an index.
 //!
 //! An *extent* is one batch in Arrow's IPC stream format, with its dictionaries. A *block* is all extents of one
-//! partition, which may lie anywhere in the file. The schema followed by a block is an IPC stream.
+//! partition, which may lie anywhere in the file. The schema followed by a block is an IPC stream. In a compressed
+//! file, the batches are [packed](sheaf_sql_operators::shuffle::packing).
 //!
 //! ```text
 //! schema | extents | each partition's list of extent ranges | the range of each list | schema range | directory range

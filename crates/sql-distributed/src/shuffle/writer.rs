@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Schema};
 use arrow::ipc::MetadataVersion;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 use ballista_core::extension::SessionConfigExt;
@@ -15,6 +15,7 @@ use datafusion::common::{Result, exec_datafusion_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use sheaf_sql_operators::shuffle::packing::{pack_batch, pack_schema};
 use sheaf_sql_operators::shuffle::partitioner::{HashPartitioner, count_batch_bytes};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -50,6 +51,21 @@ struct TaskOutput {
     blocks: BTreeMap<usize, ShuffleWritePartition>,
 }
 
+/// The encoding of a task's output.
+struct ExtentFormat {
+    /// The schema in the file.
+    schema: Schema,
+    options: IpcWriteOptions,
+    is_packed: bool,
+}
+
+impl ExtentFormat {
+    /// Returns an encoder whose buffer holds the schema.
+    fn create_encoder(&self) -> Result<StreamWriter<Vec<u8>>> {
+        Ok(StreamWriter::try_new_with_options(Vec::new(), &self.schema, self.options.clone())?)
+    }
+}
+
 impl TaskWriter {
     /// Runs `concurrency` partitions at a time. Returns the blocks that have rows, and the size of the file.
     pub(crate) async fn write(
@@ -59,7 +75,10 @@ impl TaskWriter {
     ) -> Result<(Vec<ShuffleWritePartition>, u64)> {
         let codec = context.session_config().ballista_config().shuffle_compression_codec()?;
         let options = IpcWriteOptions::try_new(ALIGNMENT, false, MetadataVersion::V5)?.try_with_compression(codec)?;
-        let file = ShuffleFileWriter::create(&self.path, self.create_encoder(&options)?.get_ref())?;
+        let is_packed = codec.is_some();
+        let schema = if is_packed { pack_schema(&self.input.schema()) } else { self.input.schema().as_ref().clone() };
+        let format = Arc::new(ExtentFormat { schema, options, is_packed });
+        let file = ShuffleFileWriter::create(&self.path, format.create_encoder()?.get_ref())?;
         let output = Arc::new(Mutex::new(TaskOutput { file, blocks: BTreeMap::new() }));
 
         let mut partitions = 0..self.input.output_partitioning().partition_count();
@@ -68,7 +87,7 @@ impl TaskWriter {
             for partition in partitions.by_ref().take(concurrency - running.len()) {
                 running.spawn(Arc::clone(self).write_partition(
                     partition,
-                    options.clone(),
+                    Arc::clone(&format),
                     Arc::clone(&output),
                     Arc::clone(context),
                 ));
@@ -85,7 +104,7 @@ impl TaskWriter {
     async fn write_partition(
         self: Arc<Self>,
         input_partition: usize,
-        options: IpcWriteOptions,
+        format: Arc<ExtentFormat>,
         output: Arc<Mutex<TaskOutput>>,
         context: Arc<TaskContext>,
     ) -> Result<()> {
@@ -99,7 +118,7 @@ impl TaskWriter {
         let schema = self.input.schema();
         let has_dictionaries =
             schema.flattened_fields().iter().any(|field| matches!(field.data_type(), DataType::Dictionary(..)));
-        let mut encoder = self.create_encoder(&options)?;
+        let mut encoder = format.create_encoder()?;
         let mut results = self.results.as_ref();
 
         while let Some((offset, batch)) = partitioner.next_batch().await? {
@@ -108,10 +127,10 @@ impl TaskWriter {
             }
             // An encoder omits the dictionaries that it has written before, which may be in another block.
             if has_dictionaries {
-                encoder = self.create_encoder(&options)?;
+                encoder = format.create_encoder()?;
             }
             encoder.get_mut().clear();
-            encoder.write(&batch)?;
+            encoder.write(&if format.is_packed { pack_batch(&batch)? } else { batch.clone() })?;
             let decoded_bytes = count_batch_bytes(&batch)?;
             let partition = first_partition + offset;
 
@@ -131,10 +150,5 @@ impl TaskWriter {
             block.num_bytes += decoded_bytes as u64;
         }
         Ok(())
-    }
-
-    /// Returns an encoder whose buffer holds the schema.
-    fn create_encoder(&self, options: &IpcWriteOptions) -> Result<StreamWriter<Vec<u8>>> {
-        Ok(StreamWriter::try_new_with_options(Vec::new(), &self.input.schema(), options.clone())?)
     }
 }

@@ -1,4 +1,5 @@
-//! Kernels of shuffles: hash partitioning, and the Bloom filters and samples of keys.
+//! Kernels of shuffles: hash partitioning, the packing of columns, and the Bloom filters and samples of keys.
 
 pub mod key_summaries;
+pub mod packing;
 pub mod partitioner;

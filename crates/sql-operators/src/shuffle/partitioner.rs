@@ -137,7 +137,7 @@ fn compact_batch(batch: RecordBatch) -> Result<RecordBatch> {
 }
 
 /// Drops the strings that no row of a view or dictionary array refers to.
-fn compact(array: ArrayRef) -> Result<ArrayRef> {
+pub(super) fn compact(array: ArrayRef) -> Result<ArrayRef> {
     Ok(match array.data_type() {
         DataType::Utf8View => Arc::new(array.as_string_view().gc()),
         DataType::BinaryView => Arc::new(array.as_binary_view().gc()),
