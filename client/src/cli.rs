@@ -643,6 +643,11 @@ fn parse_log_format(text: &str) -> Result<LogFormat, String> {
     text.parse()
 }
 
+/// Parses a duration that may also be `0s`.
+fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
+    if text == "0s" { Ok(Duration::ZERO) } else { duration(text) }
+}
+
 /// Parses a `NAME=VALUE` argument.
 fn parse_name_value(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or_else(|| format!("expected NAME=VALUE, got `{text}`"))?;

@@ -18,7 +18,7 @@ use sheaf_cluster_runtime::connect::{ClusterChannel, ClusterCredentials, Connect
 use sheaf_cluster_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
 use sheaf_cluster_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_cluster_runtime::telemetry;
-use sheaf_coordinator::{Coordinator, CoordinatorOptions, DEFAULT_CHECKPOINT_INTERVAL};
+use sheaf_coordinator::{Coordinator, CoordinatorOptions, DEFAULT_CHECKPOINT_INTERVAL, DEFAULT_REPLICATION_DELAY};
 use sheaf_data_storage::scratch::ScratchDir;
 use sheaf_data_storage::stores::{self, StoreOptions};
 use sheaf_errors::{DiagnosticCode, ExponentialBackoff};
@@ -110,6 +110,7 @@ impl EmbeddedCluster {
             max_running_jobs: options.running_jobs,
             speculation: options.speculation,
             low_memory_queries: options.low_memory_queries,
+            replicate_after: DEFAULT_REPLICATION_DELAY,
             reduce_scatter: Default::default(),
             namespace_weights: Default::default(),
             namespace_limits: Default::default(),

@@ -26,4 +26,4 @@ mod wire;
 
 pub use driver::checkpoint::DEFAULT_CHECKPOINT_INTERVAL;
 pub use event_loop::ReduceScatterMode;
-pub use server::{Coordinator, CoordinatorOptions, THREAD_STACK_BYTES};
+pub use server::{Coordinator, CoordinatorOptions, DEFAULT_REPLICATION_DELAY, THREAD_STACK_BYTES};

@@ -54,6 +54,9 @@ use admin::{CoordinatorPages, TermHandles};
 /// in a debug build. Only the pages that are used take memory.
 pub const THREAD_STACK_BYTES: usize = 128 << 20;
 
+/// The default of [`CoordinatorOptions::replicate_after`].
+pub const DEFAULT_REPLICATION_DELAY: Duration = Duration::from_secs(60);
+
 /// The interval at which a starting group of one checks whether it has turned out to be part of a larger group.
 const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -86,6 +89,8 @@ pub struct CoordinatorOptions {
     pub speculation: bool,
     /// Plans every query for the least memory from the start.
     pub low_memory_queries: bool,
+    /// The time for which a query runs before it copies its shuffle data to the store.
+    pub replicate_after: Duration,
     /// Controls when workers merge their partial results among themselves instead of sending them to the coordinator.
     pub reduce_scatter: ReduceScatterMode,
     /// The relative fair-share weights of namespaces. The default weight is 1.

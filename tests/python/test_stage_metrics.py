@@ -28,13 +28,13 @@ class StageMetrics(QueryCase):
         self.assertGreaterEqual(stages[-1]["peak_memory_bytes"] * stages[-1]["tasks"], 16 * ROWS)
         self.assertEqual([total(stages, "spilled_bytes"), total(stages, "replicated_bytes")], [0, 0])
 
-    def test_a_job_reports_its_replicas(self):
+    def test_a_short_job_has_no_replicas(self):
         prepare = "SELECT a.k, b.x FROM events a JOIN (SELECT k, max(x) AS x FROM events GROUP BY k) b USING (k)"
         self.write("job", tables={"events": "events.parquet"}, prepare=prepare, write={"prepared": "out"})
         stages = self.ask(f"run job.yaml {THREE_WORKERS}")["query_stages"]
         self.assertEqual(stages[-1]["rows"], ROWS)
         self.assertGreater(stages[0]["shuffled_bytes"], 0)
-        self.assertEqual(stages[0]["replicated_bytes"], stages[0]["shuffled_bytes"])
+        self.assertEqual(total(stages, "replicated_bytes"), 0)
         self.assertNotIn(str(self.folder), str(stages), "the location of the store is hidden from API tokens")
 
     def test_a_terminal_shows_the_whole_run_despite_its_row_limit(self):

@@ -38,6 +38,7 @@ mod repeated_runs;
 mod reproducibility;
 mod security;
 mod security_guide;
+mod shuffle_replication;
 mod simulation;
 mod slt;
 mod spark_examples;

@@ -11,7 +11,8 @@ use sheaf_coordinator::ReduceScatterMode;
 use sheaf_coordinator::backups::stored_backups::{GroupRestore, parse_backup_name};
 
 use super::{
-    BackupArgs, ClusterArgs, GroupArgs, MembersCommand, OnOff, OutputFormat, RestoreArgs, StoreArgs, duration, parse_name_value,
+    BackupArgs, ClusterArgs, GroupArgs, MembersCommand, OnOff, OutputFormat, RestoreArgs, StoreArgs, duration,
+    parse_duration_or_zero, parse_name_value,
 };
 
 /// The values of `--reduce-scatter`.
@@ -129,6 +130,9 @@ pub struct CoordinatorArgs {
     /// falls back to this plan after it has run out of memory
     #[arg(long, value_enum, env = "SHEAF_LOW_MEMORY_QUERIES", default_value_t = OnOff::Off, hide_possible_values = true, value_name = "on|off")]
     pub low_memory_queries: OnOff,
+    /// Time after which a query copies its shuffle data to the store. If a worker is lost before that, the query starts again
+    #[arg(long, default_value = "60s", value_parser = parse_duration_or_zero, value_name = "TIME")]
+    pub replicate_after: Duration,
     /// When workers merge large partial results and relay large messages among themselves. auto: on four or more workers,
     /// and on any number for exact ranks and `unique` checks of many rows; never: for workers that cannot reach each other,
     /// which also keeps them from running many steps among themselves.

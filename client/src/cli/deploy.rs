@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::duration;
+use super::parse_duration_or_zero;
 
 /// Arguments of `sheaf cluster up`.
 #[derive(Debug, Args)]
@@ -23,7 +23,7 @@ pub struct UpArgs {
     #[arg(long)]
     pub no_trial: bool,
     /// Time to wait for each coordinator, and for the trial job; 0s restarts all outdated coordinators at once, without waiting
-    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = parse_timeout)]
+    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = parse_duration_or_zero)]
     pub timeout: Duration,
 }
 
@@ -35,8 +35,4 @@ pub struct DownArgs {
     /// Does not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    if text == "0s" { Ok(Duration::ZERO) } else { duration(text) }
 }

@@ -58,6 +58,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         max_running_jobs: args.running_jobs as usize,
         speculation: args.speculation.is_on(),
         low_memory_queries: args.low_memory_queries.is_on(),
+        replicate_after: args.replicate_after,
         reduce_scatter: args.reduce_scatter.into(),
         namespace_weights: args.namespace_weight.iter().cloned().collect(),
         namespace_limits: args.namespace_limit.iter().cloned().collect(),

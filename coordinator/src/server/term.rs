@@ -14,7 +14,7 @@ use sheaf_cluster_scheduler::id::{Millis, Term};
 use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, JobState};
 use sheaf_cluster_scheduler::{SchedulerStateMachine, SchedulingOptions};
 use sheaf_data_storage::documents::DocumentStore;
-use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::json_store::{JsonStore, join};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_model_registry::models::ModelRegistry;
@@ -28,7 +28,7 @@ use sheaf_proto::v1::node_service_server::NodeServiceServer;
 use sheaf_proto::v1::query_service_server::QueryServiceServer;
 use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
 use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
-use sheaf_sql_distributed::DistributedQueryRunner;
+use sheaf_sql_distributed::{DistributedQueryRunner, ReplicationOptions};
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::mpsc;
@@ -44,7 +44,7 @@ use crate::backups::stored_backups::BackupSchedule;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::driver;
-use crate::event_loop::{EventLoop, LoopInput, channel};
+use crate::event_loop::{EventLoop, LoopInput, ReduceScatterMode, channel};
 use crate::fleet::{FleetManager, LaunchTemplate};
 use crate::job_events::JobFeeds;
 use crate::jobs::{job_activity, job_log};
@@ -290,7 +290,13 @@ async fn start_leading(
         let connector = connector.clone();
         async move { connector.open_channel(&address).await.map(sheaf_sql_distributed::shuffle_peer) }
     });
-    let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer).await?;
+    let replication = ReplicationOptions {
+        // Workers that cannot reach each other shuffle through the store.
+        delay: if options.reduce_scatter == ReduceScatterMode::Never { Duration::ZERO } else { options.replicate_after },
+        // An embedded cluster exits with its last query, and so could not remove that query's replicas.
+        adhoc_dir: (!options.state_is_scratch).then(|| join(&options.store, "query-replicas")),
+    };
+    let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer, replication).await?;
     let queries = if options.low_memory_queries { queries.without_hash_joins() } else { queries };
     queries.scheduler().expect_workers(pool.map_or(0, |pool| pool.max as usize));
     if !options.speculation {

@@ -52,7 +52,7 @@ pub fn unseal(name: &str, sealed: &Bytes) -> Option<Bytes> {
 
 /// Returns the bytes that seal the content of `reader`.
 pub(crate) fn compute_seal(name: &str, mut reader: impl Read) -> std::io::Result<[u8; CHECKSUM_BYTES]> {
-    let (mut hasher, mut buffer) = (create_hasher(name), vec![0; 256 << 10]);
+    let (mut hasher, mut buffer) = (create_hasher(name), vec![0; 1 << 20]);
     loop {
         match reader.read(&mut buffer) {
             Ok(0) => return Ok(hasher.finalize().to_le_bytes()),

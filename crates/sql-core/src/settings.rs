@@ -7,6 +7,8 @@ use datafusion::common::{DataFusionError, Result};
 
 /// The key of [`QuerySettings::replica_dir`].
 const REPLICA_DIR: &str = "copies";
+/// The key of [`QuerySettings::replicate_from_ms`].
+const REPLICATE_FROM_MS: &str = "replicate_from_ms";
 /// The key of [`QuerySettings::build_bytes`].
 const BUILD_BYTES: &str = "build_bytes";
 /// The key of [`QuerySettings::block_bytes`].
@@ -26,6 +28,8 @@ pub struct QuerySettings {
     /// The directory for replicas of shuffle data, or empty to disable replication. With replicas, losing a worker
     /// loses only its running tasks.
     pub replica_dir: String,
+    /// The Unix time in milliseconds from which shuffle data is replicated. 0 replicates all of it.
+    pub replicate_from_ms: u64,
     /// The maximum size in bytes of a hash join's build side partition in memory. 0 selects sort-merge joins.
     pub build_bytes: usize,
     /// The size in bytes above which a shuffle block of another machine is streamed instead of buffered.
@@ -59,6 +63,7 @@ impl ExtensionOptions for QuerySettings {
         let invalid = || DataFusionError::Configuration(format!("invalid value `{value}` for the query setting `{key}`"));
         match key {
             REPLICA_DIR => value.clone_into(&mut self.replica_dir),
+            REPLICATE_FROM_MS => self.replicate_from_ms = value.parse().map_err(|_| invalid())?,
             BUILD_BYTES => self.build_bytes = value.parse().map_err(|_| invalid())?,
             BLOCK_BYTES => self.block_bytes = value.parse().map_err(|_| invalid())?,
             EXCLUSIVE => self.exclusive = value.parse().map_err(|_| invalid())?,
@@ -77,6 +82,7 @@ impl ExtensionOptions for QuerySettings {
         };
         vec![
             entry(REPLICA_DIR, self.replica_dir.clone(), "directory for replicas of shuffle data"),
+            entry(REPLICATE_FROM_MS, self.replicate_from_ms.to_string(), "time from which shuffle data is replicated"),
             entry(BUILD_BYTES, self.build_bytes.to_string(), "largest build side partition of a join that is held in memory"),
             entry(BLOCK_BYTES, self.block_bytes.to_string(), "largest remote shuffle block that is buffered"),
             entry(EXCLUSIVE, self.exclusive.to_string(), "whether a task takes all query memory of its worker"),

@@ -34,7 +34,7 @@ const LARGE_TASK_BYTES: usize = 256 << 20;
 pub(super) const TASK_PARTITIONS_KEY: &str = "ballista.scheduler.max_partitions_per_task";
 /// The Ballista setting that selects the compression codec of shuffle data.
 const SHUFFLE_CODEC_KEY: &str = "ballista.shuffle.compression.codec";
-/// Minimum size in bytes of a query's input files for its replicated shuffle data to be compressed.
+/// Minimum size in bytes of a job's input files for its shuffle data to be compressed.
 const MIN_COMPRESSED_INPUT_BYTES: u64 = 16 << 20;
 
 impl QueryTuning {
@@ -110,9 +110,8 @@ pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
     config
 }
 
-/// Like [`query_config`], for a query whose shuffle data is replicated: enables LZ4 compression unless `input_bytes` is
-/// small.
-pub(super) fn replicated_query_config(tuning: &QueryTuning, input_bytes: u64) -> SessionConfig {
+/// Like [`query_config`], for a job's query: enables the packing of columns and LZ4, unless `input_bytes` is small.
+pub(super) fn job_query_config(tuning: &QueryTuning, input_bytes: u64) -> SessionConfig {
     query_config(tuning).set_str(SHUFFLE_CODEC_KEY, if input_bytes >= MIN_COMPRESSED_INPUT_BYTES { "lz4" } else { "none" })
 }
 

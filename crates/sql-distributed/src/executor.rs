@@ -173,6 +173,7 @@ impl QueryExecutor {
         // them up.
         self.inner.cancellation_tokens.cancel_all();
         self.inner.results.clear();
+        self.inner.replicas.begin_session();
         clear_directory(Path::new(&self.inner.work_dir)).await;
         let _registration = self.inner.local_shuffle.register(id);
         let channel = IdleAwareChannel { channel, notifications: self.inner.task_notifications.subscribe() };
@@ -196,8 +197,13 @@ impl QueryExecutor {
         self.inner.task_notifications.send_replace(());
     }
 
+    /// Replicates the shuffle data of all queries from now on, and waits until that of the finished tasks is in the store.
+    pub async fn replicate_all(&self) {
+        self.inner.replicas.drain().await;
+    }
+
     /// Redirects readers of replicated shuffle data to the object store, and waits until no reader is left. Call it
-    /// after the last task has finished.
+    /// after [`Self::replicate_all`], once the last task has finished.
     pub async fn drain_readers(&self) {
         self.inner.readers.drain().await;
     }
@@ -205,6 +211,7 @@ impl QueryExecutor {
     /// Cancels the tasks of a query.
     pub fn cancel(&self, query: &str) {
         self.inner.cancellation_tokens.cancel(query);
+        self.inner.replicas.discard_backlog(query);
     }
 
     /// Removes the local shuffle data and state of a finished query.

@@ -20,13 +20,12 @@
 //!
 //! # Fault tolerance
 //!
-//! A draining worker gets no new tasks, finishes its running ones, and stays until no query needs its unreplicated
-//! shuffle data.
+//! A draining worker gets no new tasks, finishes its running ones, and copies its shuffle data to the object store. If a
+//! query has no directory for replicas, the worker stays until that query no longer needs it.
 //!
-//! When a worker is lost, only its running tasks are repeated. A job's query copies each task's shuffle output to the
-//! object store before the task counts as done, so no stage is ever rolled back. This matters because Ballista 55.0.0
-//! returns duplicate rows after a rollback. Ad-hoc queries and those on one worker are not replicated, and restart if
-//! they lose shuffle data.
+//! When a worker is lost, its running tasks are repeated. The output of its finished tasks is read from the replicas,
+//! which a query writes once it has run for a while. If one is missing, the whole query restarts. No stage is ever rolled
+//! back, because Ballista 55.0.0 returns duplicate rows after a rollback.
 
 mod codec;
 mod config;
@@ -45,6 +44,7 @@ mod tuning;
 mod workarounds;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use sheaf_cluster_scheduler::WorkerRequirement;
 use sheaf_data_storage::error::DataError;
@@ -67,6 +67,15 @@ pub use crate::task_memory::QueryMemory;
 pub use executor::{ExecutorOptions, QueryExecutor};
 pub use scheduler::{QueryScheduler, QuerySignal};
 
+/// The replication of shuffle data to the store.
+#[derive(Debug, Clone)]
+pub struct ReplicationOptions {
+    /// The time for which a query runs before it starts to replicate.
+    pub delay: Duration,
+    /// The store directory for the replicas of ad-hoc queries. Without one, they write none.
+    pub adhoc_dir: Option<String>,
+}
+
 /// The coordinator's entry point for running distributed queries. Cheap to clone.
 #[derive(Clone)]
 pub struct DistributedQueryRunner {
@@ -75,6 +84,7 @@ pub struct DistributedQueryRunner {
     fetcher: BlockFetcher,
     tracker: QueryProgressTracker,
     requirement: Option<Arc<WorkerRequirement>>,
+    replication: ReplicationOptions,
     /// The mode of the first attempt at each query.
     initial_mode: MemoryMode,
     /// The local directory for downloaded replicas of shuffle data. It is removed when the last clone is dropped.
@@ -83,17 +93,31 @@ pub struct DistributedQueryRunner {
 
 impl DistributedQueryRunner {
     /// Starts the query scheduler, initially without workers.
-    pub async fn start(execution: ExecutionContext, peers: Arc<dyn ShufflePeerConnector>) -> Result<Self, DataError> {
+    pub async fn start(
+        execution: ExecutionContext,
+        peers: Arc<dyn ShufflePeerConnector>,
+        replication: ReplicationOptions,
+    ) -> Result<Self, DataError> {
         let spill_error = |source| DataError::Spill { action: "create a directory", source };
         let replica_dir = ScratchDir::new(None, "sheaf-copies-").map_err(spill_error)?;
         let replicas = crate::shuffle::replication::ShuffleReplicas::new(execution.stores.clone(), replica_dir.path().to_owned());
-        let fetcher = BlockFetcher::new(peers, replicas, None, Handle::current());
+        let fetcher = BlockFetcher::new(peers, replicas.clone(), None, Handle::current());
+        let scheduler = QueryScheduler::start(&execution, replicas).await?;
+        if let Some(directory) = replication.adhoc_dir.clone() {
+            let (scheduler, stores) = (scheduler.clone(), execution.stores.clone());
+            tokio::spawn(async move {
+                if let Err(error) = scheduler.delete_stale_replicas(&stores, &directory).await {
+                    tracing::info!(%error, directory, "the shuffle replicas of earlier queries remain until the next start");
+                }
+            });
+        }
         Ok(Self {
-            scheduler: QueryScheduler::start(&execution).await?,
+            scheduler,
             execution,
             fetcher,
             tracker: QueryProgressTracker::default(),
             requirement: None,
+            replication,
             initial_mode: MemoryMode::HashJoins,
             _replica_dir: Arc::new(replica_dir),
         })

@@ -5,16 +5,15 @@
 
 mod placement;
 pub(crate) mod progress;
+mod query_ids;
 pub(crate) mod scheduler_auth;
 mod task_attempts;
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
 use ballista_core::JobId;
 use ballista_core::config::TaskSchedulingPolicy;
 use ballista_core::serde::protobuf::scheduler_grpc_server::SchedulerGrpcServer;
@@ -27,12 +26,14 @@ use ballista_scheduler::planner::DistributedPlanner;
 use ballista_scheduler::scheduler_process::create_scheduler;
 use ballista_scheduler::scheduler_server::JobIdGenerator;
 use ballista_scheduler::state::execution_graph::{ExecutionGraphBox, StaticExecutionGraph};
-use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
+use ballista_scheduler::state::execution_stage::ExecutionStage;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use sheaf_cluster_scheduler::WorkerCapabilities;
 use sheaf_data_shards::query::QueryProgress;
 use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::json_store::join;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::DiagnosticCode;
 use sheaf_sql_core::blocking::run_blocking;
 use sheaf_sql_core::settings::QuerySettings;
@@ -44,14 +45,17 @@ use super::codec::SheafPhysicalCodec;
 use super::config;
 use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::protocol::stage_metrics::ReportedMetrics;
-use crate::protocol::task_failure::{convert_planning_error, parse_reported_error};
+use crate::protocol::task_failure::{FailureCause, TaskFailure, convert_planning_error, parse_reported_error};
 use crate::scheduler_handle::SchedulerHandle;
+use crate::shuffle::file::ShuffleFileId;
+use crate::shuffle::replication::{ShuffleReplicas, find_start_time};
 use crate::stages::StagePlanner;
 use crate::stages::uncut::UncutPlanner;
 use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
 use placement::TaskPlacement;
 use progress::graph::task_rows;
 use progress::{QueryProgressTracker, StageState};
+use query_ids::QueryIdGenerator;
 use scheduler_auth::{ExcludedExecutors, GuardedScheduler, QueryWorker, QueryWorkerRegistry, RegisteredWorker};
 use task_attempts::TaskAttempts;
 
@@ -77,6 +81,15 @@ pub enum QuerySignal {
     Ended(String),
 }
 
+/// The origin of a query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum QueryKind {
+    /// The query of a job, whose driver removes its replicas.
+    Job,
+    /// An ad-hoc query, which removes its own replicas.
+    Adhoc,
+}
+
 /// Schedules the tasks of distributed queries on workers. Cheap to clone.
 #[derive(Clone)]
 pub struct QueryScheduler {
@@ -92,13 +105,14 @@ pub struct QueryScheduler {
     membership_changes: watch::Sender<u64>,
     /// Broadcasts the executor ID of each lost worker.
     losses: broadcast::Sender<String>,
-    /// The execution graphs of the queries whose shuffle data is not replicated, by query ID.
+    replicas: ShuffleReplicas,
+    /// The execution graphs of the queries whose shuffle data is never replicated, by query ID.
     unreplicated_queries: Arc<Mutex<BTreeMap<String, SharedExecutionGraph>>>,
 }
 
 impl QueryScheduler {
     /// Starts the scheduler, initially without workers.
-    pub async fn start(execution: &ExecutionContext) -> Result<Self, DataError> {
+    pub(crate) async fn start(execution: &ExecutionContext, replicas: ShuffleReplicas) -> Result<Self, DataError> {
         let (signals, _) = broadcast::channel(CHANNEL_CAPACITY);
         let sender = signals.clone();
         let session_execution = execution.clone();
@@ -137,6 +151,7 @@ impl QueryScheduler {
             signals,
             membership_changes: watch::Sender::new(0),
             losses: broadcast::channel(CHANNEL_CAPACITY).0,
+            replicas,
             unreplicated_queries: Arc::default(),
         })
     }
@@ -173,9 +188,9 @@ impl QueryScheduler {
         self.membership_changes.send_modify(|n| *n += 1);
     }
 
-    /// Stops assigning tasks to a worker, and waits until it runs none and no query needs its unreplicated data.
+    /// Stops assigning tasks to a worker, and waits until it runs none and no query needs data that cannot be replicated.
     ///
-    /// The worker can then be removed without any recomputation.
+    /// Once the worker has uploaded its other data, it can be removed without any recomputation.
     pub async fn drain_worker(&self, executor_id: &str) {
         // Polls hold this lock while they assign tasks, so the worker gets no task after this point.
         match self.workers.write().await.get_mut(executor_id) {
@@ -203,7 +218,7 @@ impl QueryScheduler {
         let graphs: Vec<SharedExecutionGraph> = self.lock_unreplicated_queries().values().cloned().collect();
         for graph in graphs {
             let graph = graph.read().await;
-            if holds_shuffle_data(&graph, executor_id) && (has_active_worker || all_stages_succeeded(&graph)) {
+            if !list_needed_files(&graph, executor_id).is_empty() && (has_active_worker || all_stages_succeeded(&graph)) {
                 return true;
             }
         }
@@ -271,6 +286,16 @@ impl QueryScheduler {
         }
     }
 
+    /// Removes the replicas that the ad-hoc queries of earlier schedulers have left in a directory.
+    pub(super) async fn delete_stale_replicas(&self, stores: &StoreRegistry, directory: &str) -> Result<(), DataError> {
+        for name in stores.list_subdirectories(directory).await? {
+            if self.query_ids.is_foreign_id(&name) {
+                stores.delete_directory(&join(directory, &name)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether no query is running.
     pub(super) fn is_idle(&self) -> bool {
         self.server.state.task_manager.get_running_job_cache().is_empty()
@@ -279,7 +304,7 @@ impl QueryScheduler {
     /// Starts one attempt at running a plan.
     pub(super) async fn start_attempt(
         &self,
-        name: &str,
+        kind: QueryKind,
         context: SessionContext,
         config: SessionConfig,
         plan: Arc<dyn ExecutionPlan>,
@@ -292,6 +317,7 @@ impl QueryScheduler {
         let graph = run_blocking(|| {
             let planner: &mut dyn DistributedPlanner = if settings.uncut { &mut UncutPlanner } else { &mut StagePlanner };
             let (scheduler, session) = (&self.server.scheduler_id, context.session_id());
+            let name = if kind == QueryKind::Job { "prepare" } else { "ad hoc" };
             StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)
                 .map_err(convert_planning_error)
         })?;
@@ -306,47 +332,48 @@ impl QueryScheduler {
             if settings.replica_dir.is_empty() {
                 scheduler.lock_unreplicated_queries().insert(id.to_string(), Arc::clone(&graph));
             }
+            scheduler.replicas.register_query(id.as_str(), &settings);
             drop(workers);
             // Sending fails while there is no worker to receive the signal, which is harmless.
             drop(scheduler.signals.send(QuerySignal::TasksAvailable));
-            Ok(QueryAttempt { id, settings, statuses, scheduler, graph, tracker, outcome: None, has_ended: false })
+            let membership = scheduler.subscribe_membership();
+            Ok(QueryAttempt {
+                id,
+                kind,
+                settings,
+                statuses,
+                scheduler,
+                graph,
+                tracker,
+                membership,
+                outcome: None,
+                has_ended: false,
+                has_failed_fetch: false,
+            })
         });
         submission.await.map_err(|e| DataError::internal("query engine", e))?
     }
 }
 
-/// Generates query IDs from a random per-process prefix and a counter.
-///
-/// Ballista's default generator is not used because it keeps a thread that wakes up every millisecond.
-struct QueryIdGenerator {
-    prefix: [u64; 2],
-    counter: AtomicU64,
-}
-
-impl QueryIdGenerator {
-    fn new() -> Self {
-        // Each `RandomState` has its own keys, which are seeded by the operating system.
-        let random = || RandomState::new().hash_one(std::process::id());
-        Self { prefix: [random(), random()], counter: AtomicU64::new(0) }
+/// Returns the shuffle files of a worker that hold the query's result, or the input of a stage that has not succeeded.
+fn list_needed_files(graph: &ExecutionGraphBox, executor_id: &str) -> Vec<ShuffleFileId> {
+    let has_succeeded = |stage_id: &usize| matches!(graph.stages().get(stage_id), Some(ExecutionStage::Successful(_)));
+    let mut files = Vec::new();
+    for (stage_id, stage) in graph.stages() {
+        let readers = stage.output_links();
+        if !readers.is_empty() && readers.iter().all(has_succeeded) {
+            continue;
+        }
+        for task in stage.task_infos().unwrap_or_default() {
+            if let task_status::Status::Successful(success) = &task.task_status
+                && success.executor_id == executor_id
+                && !success.partitions.is_empty()
+            {
+                files.push(ShuffleFileId { query: graph.job_id().to_string(), stage: *stage_id, task: task.task_id as u64 });
+            }
+        }
     }
-}
-
-#[async_trait]
-impl JobIdGenerator for QueryIdGenerator {
-    async fn next_id(&self) -> String {
-        let [high, low] = self.prefix;
-        format!("{high:016x}{low:016x}-{}", self.counter.fetch_add(1, Ordering::Relaxed))
-    }
-}
-
-/// Returns whether the worker has completed a task in any stage of the query, and thus holds shuffle data for it.
-fn holds_shuffle_data(graph: &ExecutionGraphBox, executor_id: &str) -> bool {
-    let ran_on_worker = |task: &TaskInfo| matches!(&task.task_status, task_status::Status::Successful(success) if success.executor_id == executor_id);
-    graph.stages().values().any(|stage| match stage {
-        ExecutionStage::Running(stage) => stage.task_infos.iter().any(ran_on_worker),
-        ExecutionStage::Successful(stage) => stage.task_infos.iter().any(ran_on_worker),
-        ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) | ExecutionStage::Failed(_) => false,
-    })
+    files
 }
 
 /// Returns whether all stages of a query have succeeded.
@@ -358,15 +385,20 @@ fn all_stages_succeeded(graph: &ExecutionGraphBox) -> bool {
 pub(super) struct QueryAttempt {
     /// Ballista's job ID for the query.
     id: JobId,
+    kind: QueryKind,
     pub(super) settings: QuerySettings,
     statuses: mpsc::Receiver<JobStatus>,
     scheduler: QueryScheduler,
     graph: SharedExecutionGraph,
     tracker: QueryProgressTracker,
+    /// Tells whether a worker has joined, drained or left since the start.
+    membership: watch::Receiver<u64>,
     /// The locations of the final stage's output, or the error, once the query has ended.
     outcome: Option<Result<Vec<PartitionLocation>, DataError>>,
     /// Whether the query has succeeded or failed, so that it need not be canceled on drop.
     has_ended: bool,
+    /// Whether it has failed because a task could not read shuffle data.
+    pub(super) has_failed_fetch: bool,
 }
 
 impl QueryAttempt {
@@ -394,6 +426,8 @@ impl QueryAttempt {
                     }
                     Some(job_status::Status::Failed(failed)) => {
                         self.has_ended = true;
+                        let cause = TaskFailure::parse(&failed.error).map(|failure| failure.cause);
+                        self.has_failed_fetch = cause == Some(FailureCause::Fetch);
                         self.outcome = Some(Err(parse_reported_error(&failed.error)));
                         self.update_progress().await;
                     }
@@ -408,9 +442,10 @@ impl QueryAttempt {
         }
     }
 
-    /// Returns whether the worker holds shuffle data of this query.
-    pub(super) async fn has_data_on(&self, executor_id: &str) -> bool {
-        holds_shuffle_data(&*self.graph.read().await, executor_id)
+    /// Returns whether the query can go on without a worker, because all that it needs of its shuffle data has replicas.
+    pub(super) async fn survives_loss_of(&self, executor_id: &str) -> Result<bool, DataError> {
+        let files = list_needed_files(&*self.graph.read().await, executor_id);
+        self.scheduler.replicas.contains_all(files).await
     }
 
     /// Returns the query's current progress, and publishes its stages to the progress tracker.
@@ -448,6 +483,10 @@ impl QueryAttempt {
 impl Drop for QueryAttempt {
     fn drop(&mut self) {
         let (id, scheduler, has_ended) = (self.id.clone(), self.scheduler.clone(), self.has_ended);
+        // A short query on an unchanged cluster has no replicas, and should not pay for a request to the store.
+        let may_have_replicas =
+            find_start_time(&self.settings) <= SystemTime::now() || self.membership.has_changed().unwrap_or(true);
+        let deletes_replicas = self.kind == QueryKind::Adhoc && may_have_replicas;
         self.tracker.lock().stop();
         scheduler.lock_unreplicated_queries().remove(id.as_str());
         // Sending fails if there is no worker, in which case there is nothing to cancel.
@@ -467,6 +506,10 @@ impl Drop for QueryAttempt {
                 }
             }
             drop(scheduler.signals.send(QuerySignal::Ended(id.to_string())));
+            if deletes_replicas {
+                scheduler.replicas.delete_replicas(id.as_str()).await;
+            }
+            scheduler.replicas.remove_query(id.as_str()).await;
         });
     }
 }

@@ -49,6 +49,7 @@ pub fn options(dir: &Path, trust: ClusterCredentials) -> CoordinatorOptions {
         max_running_jobs: 1,
         speculation: true,
         low_memory_queries: false,
+        replicate_after: Duration::from_secs(60),
         reduce_scatter: Default::default(),
         admin: None,
         ui_url: None,

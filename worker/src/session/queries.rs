@@ -162,8 +162,8 @@ impl WorkerQueryService {
         registration.name.is_some()
     }
 
-    /// Drains the executor: accepts no more tasks, finishes the running ones, and waits until no query needs its
-    /// shuffle data.
+    /// Drains the executor: accepts no more tasks, finishes the running ones, and waits until its shuffle data is
+    /// replicated or no longer needed.
     pub async fn drain(self, mut client: CoordinatorClient) {
         let name = {
             let mut registration = self.lock_registration();
@@ -171,7 +171,8 @@ impl WorkerQueryService {
             registration.name.clone()
         };
         let Some(name) = name else { return };
-        match client.leave_queries(LeaveQueriesRequest { name }).await {
+        let (left, ()) = tokio::join!(client.leave_queries(LeaveQueriesRequest { name }), self.executor.replicate_all());
+        match left {
             Ok(_) => self.executor.drain_readers().await,
             // Without the coordinator, there is no point in finishing the tasks.
             Err(status) => {

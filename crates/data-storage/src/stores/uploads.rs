@@ -16,7 +16,7 @@ use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::DiagnosticCode;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{StoreRegistry, azure, bucket_root, is_remote};
 use crate::error::DataError;
@@ -24,6 +24,8 @@ use crate::{durable, sandbox};
 
 /// The part size of a multipart upload.
 pub(super) const UPLOAD_PART_BYTES: usize = 8 << 20;
+/// The size of the reads that copy a file to a local store.
+const FILE_READ_BYTES: usize = 2 << 20;
 /// The number of parts of one upload that are in flight at the same time.
 const MAX_CONCURRENT_PARTS: usize = 4;
 
@@ -79,7 +81,8 @@ impl StoreRegistry {
             let (store, path) = self.resolve(location)?;
             let mut writer = BufWriter::with_capacity(store, path, UPLOAD_PART_BYTES).with_max_concurrency(MAX_CONCURRENT_PARTS);
             let copy = async {
-                tokio::io::copy(&mut reader, &mut writer).await?;
+                // Each read of a file is a call on a blocking thread, so the default of 8 KiB would be slow.
+                tokio::io::copy_buf(&mut BufReader::with_capacity(FILE_READ_BYTES, &mut reader), &mut writer).await?;
                 writer.shutdown().await
             };
             return copy.await.map_err(|e| DataError::store("write", location, sandbox::local_store_error(e)));
@@ -188,5 +191,45 @@ impl StoreRegistry {
         let (_, path) = self.resolve(location)?;
         let client = bucket_root(location).and_then(|root| self.inner.remotes.get(&root)?.client.uploads.clone());
         Ok((client.ok_or_else(|| DataError::denied(location, "this location does not support uploads"))?, path))
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
+    use tokio::io::ReadBuf;
+
+    use super::*;
+    use crate::stores::StoreOptions;
+
+    struct CountingReader<'a> {
+        content: &'a [u8],
+        reads: usize,
+    }
+
+    impl AsyncRead for CountingReader<'_> {
+        fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
+            self.reads += 1;
+            Pin::new(&mut self.content).poll_read(cx, buffer)
+        }
+    }
+
+    /// Regression test: a file was read 8 KiB at a time, each on a blocking thread.
+    #[tokio::test]
+    async fn a_copy_to_a_local_store_takes_less_than_one_read_per_mebibyte() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = StoreOptions { local_roots: vec![directory.path().to_owned()], ..StoreOptions::default() };
+        let stores = StoreRegistry::new(options).unwrap();
+        let location = directory.path().join("replica").display().to_string();
+        for mebibytes in [10, 40] {
+            let content: Vec<u8> = (0..=250).cycle().take(mebibytes << 20).collect();
+            let mut reader = CountingReader { content: &content, reads: 0 };
+            stores.put_in_parts(&location, &mut reader).await.unwrap();
+            assert!(reader.reads < mebibytes, "{} reads for {mebibytes} MiB", reader.reads);
+            assert!(stores.get(&location).await.unwrap() == content);
+        }
     }
 }

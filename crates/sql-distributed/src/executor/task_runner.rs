@@ -1,7 +1,7 @@
 //! Task execution on a worker: prepares a task's plan, and runs it with cancellation, retries and shuffle replication.
 //!
-//! A running task can be canceled. A failed shuffle fetch causes a retry of the task instead of a stage rollback. For a
-//! job's query, the task's output is replicated to the object store before it counts as done.
+//! A running task can be canceled. A failed shuffle fetch causes a retry of the task instead of a stage rollback. Once its
+//! query replicates shuffle data, the task's output is copied to the object store before it counts as done.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -134,9 +134,7 @@ impl ExecutionEngine for SheafExecutionEngine {
         config: &SessionConfig,
     ) -> Result<Arc<dyn QueryStageExecutor>> {
         let settings = query_settings(config);
-        if !settings.replica_dir.is_empty() {
-            self.replicas.register_query(job_id.as_str(), &settings.replica_dir);
-        }
+        self.replicas.register_query(job_id.as_str(), &settings);
         let token = self.cancellation_tokens.token(job_id.as_str());
         let input = self.prepare_input(&plan, &settings).and_then(|input| make_cancellable(input, &token));
         let input = input.map_err(|error| TaskFailure::classify(&error, &self.directory).into_task_error())?;
@@ -195,11 +193,7 @@ impl QueryStageExecutor for TaskRunner {
     async fn execute_query_stage(&self, task_id: usize, context: Arc<TaskContext>) -> Result<Vec<ShuffleWritePartition>> {
         let file = &self.writer.file;
         tracing::debug!(query = file.query, stage = file.stage, task = task_id, "query task started");
-        if hold::is_enabled() {
-            let held = tokio::task::spawn_blocking(|| hold::wait_while_held("task", 0)).await;
-            let held = held.map_err(|error| DataFusionError::Execution(error.to_string()))?;
-            held.map_err(|error| DataFusionError::Execution(error.to_string()))?;
-        }
+        hold::wait_in_task("task", 0).await.map_err(|error| DataFusionError::Execution(error.to_string()))?;
         let written = tokio::select! {
             biased;
             () = self.writer.token.cancelled() => return Err(wrap_ballista_error(BallistaError::Cancelled)),
@@ -213,11 +207,11 @@ impl QueryStageExecutor for TaskRunner {
         let pool = PeakRecordingPool::from_pool(context.memory_pool().as_ref());
         metrics.peak_memory_bytes = pool.map_or(0, PeakRecordingPool::peak_reserved) as u64;
         metrics.shuffled_bytes = file_bytes;
-        if !self.settings.replica_dir.is_empty() && !partitions.is_empty() {
-            if let Err(error) = self.engine.replicas.upload(file, &self.writer.path).await {
-                return Err(self.classify_error(DataFusionError::External(Box::new(error))).await);
+        if !partitions.is_empty() {
+            match self.engine.replicas.replicate(file, &self.writer.path, &self.writer.token).await {
+                Ok(is_uploaded) => metrics.replicated_bytes = if is_uploaded { file_bytes } else { 0 },
+                Err(error) => return Err(self.classify_error(DataFusionError::External(Box::new(error))).await),
             }
-            metrics.replicated_bytes = file_bytes;
         }
         self.metrics.get_or_init(|| metrics);
         tracing::debug!(query = file.query, stage = file.stage, task = task_id, "query task done");

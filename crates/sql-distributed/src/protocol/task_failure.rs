@@ -37,7 +37,9 @@ pub(crate) enum FailureCause {
     InputChanged,
     /// A store was unavailable for longer than its requests are retried.
     StoreOutage,
-    /// Anything else that may pass, such as the loss of the worker that holds shuffle data.
+    /// Shuffle data could be read neither from its worker nor from a replica.
+    Fetch,
+    /// Anything else that may pass.
     Transient,
     /// An operator that cannot spill ran out of memory. Another plan may need less.
     Memory,
@@ -57,7 +59,7 @@ impl FailureCause {
 
     /// Returns whether the task may succeed later on any worker.
     pub(crate) fn may_pass(self) -> bool {
-        matches!(self, Self::StoreOutage | Self::Transient)
+        matches!(self, Self::StoreOutage | Self::Fetch | Self::Transient)
     }
 }
 
@@ -88,6 +90,8 @@ impl TaskFailure {
             (FailureCause::InputChanged, file.to_owned())
         } else if is_access_failure(error) {
             (FailureCause::Access, describe_root(error))
+        } else if list_causes(error).any(|cause| cause.is::<FetchError>()) {
+            (FailureCause::Fetch, strip_error_prefixes(&format_error_chain(error)))
         } else if is_transient(error) {
             (FailureCause::Transient, strip_error_prefixes(&format_error_chain(error)))
         } else if matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) {
@@ -121,7 +125,9 @@ impl TaskFailure {
         let Self { cause, message } = self;
         let subject = "query".to_owned();
         match cause {
-            FailureCause::Disk | FailureCause::Access | FailureCause::Transient => DataError::input(subject, message),
+            FailureCause::Disk | FailureCause::Access | FailureCause::Fetch | FailureCause::Transient => {
+                DataError::input(subject, message)
+            }
             FailureCause::InputChanged => DataError::InputChanged { file: message },
             FailureCause::StoreOutage => DataError::Outage(message),
             FailureCause::Memory => DataError::Memory { subject, message },
@@ -212,8 +218,7 @@ fn is_access_failure(error: &DataFusionError) -> bool {
 
 fn is_transient(error: &DataFusionError) -> bool {
     let may_pass = |cause: &(dyn Error + 'static)| {
-        cause.is::<FetchError>()
-            || cause.downcast_ref().is_some_and(DataError::is_retryable)
+        cause.downcast_ref().is_some_and(DataError::is_retryable)
             || matches!(cause.downcast_ref(), Some(object_store::Error::Generic { .. }))
     };
     list_causes(error).any(may_pass) || matches!(error.find_root(), DataFusionError::IoError(_))
@@ -241,8 +246,8 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_shuffle_transfer_is_a_transient_error() {
-        assert_eq!(classify(fetch_error("h2 protocol error")).cause, FailureCause::Transient);
+    fn a_broken_shuffle_transfer_is_a_fetch_failure() {
+        assert_eq!(classify(fetch_error("h2 protocol error")).cause, FailureCause::Fetch);
         assert_eq!(classify(ArrowError::IpcError("range out of bounds".to_owned()).into()).cause, FailureCause::Query(None));
     }
 

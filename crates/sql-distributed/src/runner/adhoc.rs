@@ -1,7 +1,4 @@
 //! Ad-hoc query execution: plans a query, runs it on the workers, and streams the result from them on demand.
-//!
-//! Shuffle data is not replicated, so a query restarts if a worker that holds some of it is lost before the query
-//! finishes.
 
 use std::sync::Arc;
 
@@ -17,6 +14,7 @@ use sheaf_data_shards::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows,
 use sheaf_data_storage::error::DataError;
 use tokio::sync::watch;
 
+use crate::scheduler::QueryKind;
 use crate::shuffle::fetch::count_block_bytes;
 use crate::shuffle::partition_count;
 use crate::task_memory::MemoryMode;
@@ -53,7 +51,7 @@ impl DistributedQueryRunner {
         report: &mut (impl FnMut(QueryProgress) + Send),
     ) -> Result<(SessionContext, AdhocQueryPlan, Arc<dyn ExecutionPlan>), DataError> {
         let workers = self.wait_for_workers(report).await;
-        let mut tuning = QueryTuning::new(&workers, mode, request.partitions, None);
+        let mut tuning = QueryTuning::new(&workers, mode, request.partitions, self.replication.adhoc_dir.clone());
         loop {
             let context = self.create_session(config::query_config(&tuning), request.now_ns);
             let query_plan = AdhocQueryPlan::plan(&context, &self.execution, request, JOB_PATH).await?;
@@ -77,7 +75,7 @@ impl DistributedQueryRunner {
         let mut report = |current: QueryProgress| _ = progress.send_replace(current);
         let (context, query_plan, physical) = self.plan_adhoc(request, mode, &mut report).await?;
         let (schema, warnings) = (Arc::new(query_plan.logical.schema().as_arrow().clone()), query_plan.warnings(request));
-        let mut query = self.scheduler.submit("ad hoc", context, physical, &self.tracker).await?;
+        let mut query = self.scheduler.submit(QueryKind::Adhoc, context, physical, &self.tracker, self.replication.delay).await?;
         let locations = query.wait(&mut report).await?;
         let batches = self.read_result(locations).await?;
         let result_schema = Arc::clone(&schema);

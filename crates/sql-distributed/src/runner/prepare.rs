@@ -28,6 +28,7 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
 use sheaf_errors::DiagnosticCode;
 
+use crate::scheduler::QueryKind;
 use crate::shuffle::partition_count;
 use crate::task_memory::MemoryMode;
 use crate::tuning::QueryTuning;
@@ -174,7 +175,7 @@ impl DistributedQueryRunner {
 
     /// Creates the session in which a job's query is planned.
     pub(crate) fn session(&self, dataset_plan: &DatasetPlan, tuning: &QueryTuning) -> SessionContext {
-        let mut config = config::replicated_query_config(tuning, input_file_bytes(&dataset_plan.dataset));
+        let mut config = config::job_query_config(tuning, input_file_bytes(&dataset_plan.dataset));
         if let Some(rows) = dataset_plan.distributed_query.as_ref().and_then(|query| query.max_batch_rows) {
             config = config::limit_batch_rows(config, rows);
         }
@@ -217,7 +218,9 @@ impl DistributedQueryRunner {
         let buckets = BucketSpec { committed: committed.iter().map(|marker| marker.bucket).collect(), ..buckets.clone() };
         let shuffled = shuffle_buckets(physical, buckets, tuning.partitions).map_err(|e| to_data_error(&e))?;
         let plan = Arc::new(ShardsExec::new(shuffled, writer.clone()));
-        let mut query = self.scheduler.submit("prepare", context, plan, &self.tracker).await?;
+        // Python code may be slow or paid for, so its results are never left to be computed again.
+        let replicate_after = if self.requirement.is_some() { Duration::ZERO } else { self.replication.delay };
+        let mut query = self.scheduler.submit(QueryKind::Job, context, plan, &self.tracker, replicate_after).await?;
         query.wait(report).await?;
         query.final_stage_input_rows().await
     }

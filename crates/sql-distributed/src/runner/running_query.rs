@@ -1,11 +1,11 @@
 //! Query submission: chooses how a plan runs on the current cluster, and restarts it when that choice fails.
 //!
-//! On one worker, the first attempt writes no replicas, and is [uncut](crate::stages::uncut) if it fits. Later attempts run in
-//! stages. They write the replicas that the query asks for once a worker has been lost, so that a job makes progress
-//! however often that happens.
+//! On one worker, the first attempt writes no replicas, and is [uncut](crate::stages::uncut) if it fits. On several, it starts
+//! to [replicate](crate::shuffle::replication) after a delay. A query that has lost shuffle data restarts in stages and
+//! replicates from its first task, so it makes progress however many more workers are lost.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use ballista_core::serde::scheduler::PartitionLocation;
 use datafusion::physical_plan::ExecutionPlan;
@@ -19,7 +19,7 @@ use crate::config::{TASK_PARTITIONS_KEY, query_settings, without_compression};
 use crate::planning::batch_size::fit_batches;
 use crate::protocol::task_failure::convert_planning_error;
 use crate::scheduler::progress::QueryProgressTracker;
-use crate::scheduler::{QueryAttempt, QueryScheduler};
+use crate::scheduler::{QueryAttempt, QueryKind, QueryScheduler};
 use crate::stages::uncut;
 use crate::task_memory::count_scan_slots;
 
@@ -40,11 +40,13 @@ pub(crate) struct RunningQuery {
 /// The parts of a query that all its attempts share.
 struct Submission {
     scheduler: QueryScheduler,
-    name: String,
+    kind: QueryKind,
     context: SessionContext,
     plan: Arc<dyn ExecutionPlan>,
     tracker: QueryProgressTracker,
-    /// The number of attempts that ended with the loss of a worker.
+    /// The time after which the first attempt replicates its shuffle data.
+    replicate_after: Duration,
+    /// The number of attempts that ended with the loss of shuffle data.
     losses: usize,
 }
 
@@ -52,15 +54,16 @@ impl QueryScheduler {
     /// Submits a plan and returns a handle to the running query. Any task of the plan may run more than once.
     pub(crate) async fn submit(
         &self,
-        name: &str,
+        kind: QueryKind,
         context: SessionContext,
         plan: Arc<dyn ExecutionPlan>,
         tracker: &QueryProgressTracker,
+        replicate_after: Duration,
     ) -> Result<RunningQuery, DataError> {
         let plan = run_blocking(|| fit_batches(&context, plan)).map_err(convert_planning_error)?;
         let lost_workers = self.subscribe_losses();
         let submission =
-            Submission { scheduler: self.clone(), name: name.to_owned(), context, plan, tracker: tracker.clone(), losses: 0 };
+            Submission { scheduler: self.clone(), kind, context, plan, tracker: tracker.clone(), replicate_after, losses: 0 };
         // Concurrent queries share a worker task by task.
         let attempt = submission.start(/* may_run_uncut */ self.is_idle()).await?;
         Ok(RunningQuery { submission, attempt, lost_workers })
@@ -86,11 +89,15 @@ impl Submission {
             settings.replica_dir.clear();
             config = without_compression(config);
         }
+        if self.losses == 0 && !self.replicate_after.is_zero() {
+            let start_time = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_add(self.replicate_after);
+            settings.replicate_from_ms = start_time.as_millis().try_into().unwrap_or(u64::MAX);
+        }
         if may_combine {
             config = combine_partitions(config, workers.len());
         }
         let config = config.with_option_extension(settings);
-        self.scheduler.start_attempt(&self.name, self.context.clone(), config, Arc::clone(&self.plan), &self.tracker).await
+        self.scheduler.start_attempt(self.kind, self.context.clone(), config, Arc::clone(&self.plan), &self.tracker).await
     }
 }
 
@@ -111,16 +118,21 @@ impl RunningQuery {
         let deadline = Instant::now() + MAX_UNCUT_TIME;
         loop {
             let is_uncut = self.attempt.settings.uncut;
-            let is_replicated = !self.attempt.settings.replica_dir.is_empty();
+            let may_replicate = !self.attempt.settings.replica_dir.is_empty();
             let reason = tokio::select! {
                 biased;
                 outcome = self.attempt.wait(&mut progress) => match outcome {
                     Err(DataError::Memory { message, .. }) if is_uncut => message,
+                    // The worker may have been lost while its report was on the way, or other workers cannot reach it.
+                    Err(error) if self.attempt.has_failed_fetch && may_replicate && self.submission.losses == 0 => {
+                        self.submission.losses += 1;
+                        error.to_string()
+                    }
                     outcome => return outcome,
                 },
-                lost = self.lost_workers.recv(), if !is_replicated => {
+                lost = self.lost_workers.recv() => {
                     // An error means that notifications were missed, so assume that data was lost.
-                    if let Ok(worker) = lost && !is_uncut && !self.attempt.has_data_on(&worker).await {
+                    if let Ok(worker) = lost && !is_uncut && self.attempt.survives_loss_of(&worker).await? {
                         continue;
                     }
                     self.submission.losses += 1;
@@ -132,6 +144,7 @@ impl RunningQuery {
                 return Err(DataError::internal("query", format!("workers were lost during each of {MAX_LOSSES} attempts")));
             }
             tracing::info!(reason, "a query is restarted in stages");
+            self.submission.tracker.lock().events.push(format!("the query starts again: {reason}"));
             self.attempt = self.submission.start(/* may_run_uncut */ false).await?;
         }
     }

@@ -13,6 +13,7 @@ use sheaf_data_storage::error::DataError;
 
 use super::prepare::PreparedRows;
 use crate::DistributedQueryRunner;
+use crate::scheduler::QueryKind;
 use crate::task_memory::{MemoryMode, task_bytes};
 use crate::tuning::QueryTuning;
 
@@ -50,7 +51,8 @@ impl DistributedQueryRunner {
                 report(progress);
             }
         };
-        match self.scheduler.submit("prepare", session, plan, &self.tracker).await?.wait(report_unfinished).await {
+        let submission = self.scheduler.submit(QueryKind::Job, session, plan, &self.tracker, self.replication.delay);
+        match submission.await?.wait(report_unfinished).await {
             Err(DataError::Memory { message, .. }) => {
                 tracing::info!(
                     reason = message,
