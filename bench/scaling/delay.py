@@ -22,43 +22,55 @@ WINDOW_PACKETS = 1000
 QUEUE_PACKETS = 10_000
 MAX_FRAME_BYTES = 1 << 16
 TIMEOUT_SECONDS = 10
+IDLE_SECONDS = 0.1
 # From linux/if_tun.h.
 TUNSETIFF, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x0002, 0x1000
 
 
-def forward_frames(peers: dict[int, int], delay_seconds: float, stop: threading.Event) -> None:
-    """Writes each frame of a TAP device to the device's peer after the delay."""
+def forward_frames(taps: list[int], delay_seconds: float, stop: threading.Event) -> None:
+    """Acts as a learning Ethernet switch between TAP devices, which holds each frame for the delay."""
+    tap_by_address: dict[bytes, int] = {}
     pending: collections.deque[tuple[float, int, bytes]] = collections.deque()
     while not stop.is_set():
-        timeout = max(0.0, pending[0][0] - time.monotonic()) if pending else delay_seconds
-        for tap in select.select(peers, [], [], timeout)[0]:
-            pending.append((time.monotonic() + delay_seconds, peers[tap], os.read(tap, MAX_FRAME_BYTES)))
+        timeout = max(0.0, pending[0][0] - time.monotonic()) if pending else IDLE_SECONDS
+        for source in select.select(taps, [], [], timeout)[0]:
+            frame = os.read(source, MAX_FRAME_BYTES)
+            due = time.monotonic() + delay_seconds
+
+            # A frame begins with the MAC addresses of its destination and source. Broadcasts go to all other devices.
+            tap_by_address[frame[6:12]] = source
+            known = tap_by_address.get(frame[:6])
+            destinations = [tap for tap in taps if tap != source] if known is None else [known]
+            pending.extend((due, tap, frame) for tap in destinations)
+
         while pending and pending[0][0] <= time.monotonic():
             os.write(*pending.popleft()[1:])
 
 
-def delay_links(network: VirtualNetwork, milliseconds: float, cleanup: contextlib.ExitStack) -> None:
-    """Delays both directions of every link. A round trip between two hosts takes four times this delay."""
-
-    def open_tap(name: str, bridge: str) -> int:
+def delay_links(network: VirtualNetwork, round_trip_ms: float, cleanup: contextlib.ExitStack) -> None:
+    """Replaces the network's bridge with a thread that adds this time to a round trip between any two hosts."""
+    taps = []
+    for host in network.hosts:
+        device = f"{host.port}tap"
         with network.switch.enter():
             tap = os.open("/dev/net/tun", os.O_RDWR)
             cleanup.callback(os.close, tap)
-            fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TAP | IFF_NO_PI))
-        network.switch.configure("ip", [f"link set dev {name} mtu {MTU} txqueuelen {QUEUE_PACKETS} master {bridge} up"])
-        return tap
+            fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", device.encode(), IFF_TAP | IFF_NO_PI))
+        taps.append(tap)
 
-    peers: dict[int, int] = {}
-    for host in network.hosts:
+        # A bridge of its own connects the host's port to the TAP device.
         bridge = f"{host.port}br"
-        commands = [f"link add name {bridge} up type bridge", f"link set dev {host.port} master {bridge}"]
+        commands = [
+            f"link add name {bridge} up type bridge",
+            f"link set dev {host.port} master {bridge}",
+            f"link set dev {device} mtu {MTU} txqueuelen {QUEUE_PACKETS} master {bridge} up",
+        ]
         network.switch.configure("ip", commands)
-        near, far = open_tap(f"{host.port}near", bridge), open_tap(f"{host.port}far", "lan")
-        peers |= {near: far, far: near}
-        route = f"route replace {SUBNET}.0/24 dev eth0 initcwnd {WINDOW_PACKETS} initrwnd {WINDOW_PACKETS}"
-        host.configure("ip", [route])
+        windows = f"initcwnd {WINDOW_PACKETS} initrwnd {WINDOW_PACKETS}"
+        host.configure("ip", [f"route replace {SUBNET}.0/24 dev eth0 rto_min 5s {windows}"])
+
     stop = threading.Event()
-    forwarding = cleanup.enter_context(ThreadPoolExecutor(1)).submit(forward_frames, peers, milliseconds / 1e3, stop)
+    forwarding = cleanup.enter_context(ThreadPoolExecutor(1)).submit(forward_frames, taps, round_trip_ms / 2e3, stop)
     cleanup.callback(forwarding.result)
     cleanup.callback(stop.set)
 

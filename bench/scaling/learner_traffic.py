@@ -24,9 +24,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 from learner_jobs import LEARNERS
-from meter import read_cpu_seconds
+from machines import MachineGroup, read_cpu_seconds
 from namespaces import VirtualNetwork
-from run_sheaf import JOB_DEADLINE, SheafCluster
+from run_sheaf import SheafCluster
 
 SEED = 7
 GROWTH = 10
@@ -35,6 +35,10 @@ SHARDS_PER_WORKER = 3
 POLL_SECONDS = 0.0005
 IDLE_SECONDS = 5
 TRAINING_PHASES = ("tune", "train")
+JOB_DEADLINE = "10m"
+# Workers that share a few cores look like stragglers to each other, and checkpoints would fall into some jobs only.
+COORDINATOR_OPTIONS = ["--speculation", "off", "--worker-timeout", "60s", "--checkpoint-every", "1h"]
+WORKER_MEMORY = "4GiB"
 PHASE_LINE = re.compile(r"phase (started|finished)")
 
 
@@ -53,7 +57,7 @@ class CoordinatorLoad:
 def read_counters(cluster: SheafCluster) -> np.ndarray:
     """Returns the counters for the first four fields of `CoordinatorLoad`."""
     received, sent = cluster.network.coordinator.count_bytes()
-    return np.array([time.monotonic(), received, sent, read_cpu_seconds(cluster.servers[0].pid)])
+    return np.array([time.monotonic(), received, sent, read_cpu_seconds(cluster.machines.servers["coordinator"].pid)])
 
 
 def summarize(counters: np.ndarray, stages: list[dict]) -> CoordinatorLoad:
@@ -69,7 +73,7 @@ def run_job(cluster: SheafCluster, job: dict) -> dict[str, CoordinatorLoad]:
     with (cluster.home / "coordinator.log").open() as log:
         log.read()
         before = read_counters(cluster)
-        client = cluster.spawn(cluster.network.coordinator, "client", [*submit, *cluster.client_options])
+        client = cluster.spawn("client", [*submit, *cluster.client_options])
         is_done = False
         while not is_done:
             # The client writes nothing until the job has ended.
@@ -80,7 +84,7 @@ def run_job(cluster: SheafCluster, job: dict) -> dict[str, CoordinatorLoad]:
         total = read_counters(cluster) - before
     output = client.communicate()[0]
     if client.returncode:
-        raise RuntimeError((cluster.read_log("client") or output).strip()[-2000:])
+        raise RuntimeError((cluster.machines.read_log("client") or output).strip()[-2000:])
 
     result = json.loads(output)
     stages = [stage for stage in result["work"] if stage["phase"] in TRAINING_PHASES]
@@ -172,9 +176,9 @@ def main() -> None:
 
     with contextlib.ExitStack() as cleanup:
         network = cleanup.enter_context(contextlib.closing(VirtualNetwork(options.workers)))
-        cluster = SheafCluster(str(options.program.resolve()), network, cleanup)
+        cluster = SheafCluster(options.program.resolve(), MachineGroup(network, cleanup))
         (cluster.home / "data").mkdir()
-        cluster.start(cluster.home / "data")
+        cluster.start([cluster.home / "data"], WORKER_MEMORY, COORDINATOR_OPTIONS)
         for name in options.learners or LEARNERS:
             start = time.monotonic()
             try:

@@ -1,80 +1,77 @@
-"""Marginal costs of training: the time, CPU time and bytes between the ends of two iterations of one run.
+"""The wall time, CPU time and traffic of a group of machines between two moments."""
 
-Loading, binning and evaluation lie outside that window. The links are shaped only around it, which keeps a run short.
-"""
-
-import dataclasses
+import os
 import time
+from dataclasses import dataclass
+from pathlib import Path
 
-import numpy as np
-from namespaces import VirtualNetwork
-
-
-@dataclasses.dataclass(frozen=True)
-class MeasuredWindow:
-    """The iterations after `start`, up to and including `end`. Without `megabits` the links are not limited."""
-
-    start: int
-    end: int
-    megabits: float | None = None
+from machines import COORDINATOR, MachineGroup, read_cpu_seconds
 
 
-@dataclasses.dataclass(frozen=True)
-class IterationCost:
-    """Means per iteration. Each list has one entry per host, and the coordinator or tracker comes first."""
+@dataclass(frozen=True)
+class ClusterUsage:
+    wall_seconds: float
+    # The sum over all workers.
+    worker_cpu_seconds: float
+    busiest_worker_cpu_seconds: float
+    coordinator_cpu_seconds: float
+    # The CPU time of everything else on the real machine: the client, the emulated network and other programs.
+    other_cpu_seconds: float
+    sent_bytes: int
+    # The bytes in the busier direction of the busiest link. On loopback there are no links.
+    busiest_link_bytes: int | None
+    tcp_segments: int
 
+
+@dataclass(frozen=True)
+class CounterSample:
     seconds: float
-    steps: float
-    # The rounds through the coordinator. A step loop is one.
-    rounds: float
-    cpu_seconds: list[float]
-    received: list[float]
-    sent: list[float]
-
-    @property
-    def busiest_bytes(self) -> float:
-        """The bytes in the busier direction of the busiest link."""
-        return max(self.received + self.sent)
+    cpu_seconds: dict[str, float]
+    idle_seconds: float
+    # These have one entry for each host.
+    received_bytes: list[int]
+    sent_bytes: list[int]
+    tcp_segments: int
 
 
-def read_cpu_seconds(pid: int) -> float:
-    """Reads the clock that `clock_getcpuclockid` returns on Linux, which is more precise than /proc."""
-    return time.clock_gettime(~pid << 3 | 2)
+def read_idle_seconds() -> float:
+    """Returns the idle time of the cores that this process may use, including waits for I/O."""
+    cores = {f"cpu{number}" for number in os.sched_getaffinity(0)}
+    rows = [line.split() for line in Path("/proc/stat").read_text().splitlines()]
+    ticks = sum(int(row[4]) + int(row[5]) for row in rows if row[0] in cores)
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
-class IterationMeter:
-    def __init__(self, network: VirtualNetwork, windows: list[MeasuredWindow]) -> None:
-        self.network, self.windows = network, windows
-        self.samples: dict[int, list] = {}
-        # One more iteration keeps the processes alive and in their steady state at the last sample.
-        self.iterations = max(window.end for window in windows) + 1
+def sample_counters(machines: MachineGroup) -> CounterSample:
+    machines.check_servers()
+    traffic = [host.count_bytes() for host in machines.network.hosts]
+    return CounterSample(
+        seconds=time.monotonic(),
+        cpu_seconds={name: read_cpu_seconds(server.pid) for name, server in machines.servers.items()},
+        idle_seconds=read_idle_seconds(),
+        received_bytes=[received for received, _ in traffic],
+        sent_bytes=[sent for _, sent in traffic],
+        tcp_segments=sum(host.count_segments() for host in machines.network.hosts),
+    )
 
-    def list_boundaries(self) -> list[int]:
-        """Returns the iterations after which `record` has something to do."""
-        shaped = {window.start - 1 for window in self.windows if window.megabits}
-        return sorted(shaped.union(*((window.start, window.end) for window in self.windows)))
 
-    def record(self, iteration: int, pids: list[int], steps: int = 0, rounds: int = 0) -> None:
-        """Samples the counters at the end of an iteration. `pids` has the process of each host."""
-        if any(iteration in (window.start, window.end) for window in self.windows):
-            now = time.monotonic()
-            received, sent = zip(*(host.count_bytes() for host in self.network.hosts), strict=True)
-            self.samples[iteration] = [now, steps, rounds, [read_cpu_seconds(pid) for pid in pids], received, sent]
-        for window in self.windows:
-            # The rate changes one iteration early, so that no measured iteration sees both rates.
-            if window.megabits and iteration == window.start - 1:
-                self.network.shape(window.megabits)
-            if window.megabits and iteration == window.end:
-                self.network.lift_limits()
+def measure_usage(machines: MachineGroup, start: CounterSample) -> ClusterUsage:
+    """Returns the usage since an earlier sample."""
+    end = sample_counters(machines)
+    wall_seconds = end.seconds - start.seconds
+    cpu_seconds = {name: end.cpu_seconds[name] - earlier for name, earlier in start.cpu_seconds.items()}
+    worker_cpu_seconds = [cpu_seconds[name] for name in machines.workers]
+    busy_seconds = wall_seconds * len(os.sched_getaffinity(0)) - (end.idle_seconds - start.idle_seconds)
 
-    def compute_costs(self) -> list[IterationCost]:
-        """Returns the cost of each window."""
-        costs = []
-        for window in self.windows:
-            if window.end not in self.samples:
-                raise RuntimeError(f"training ended before iteration {window.end}; use more rows")
-            pairs = zip(self.samples[window.end], self.samples[window.start], strict=True)
-            costs.append(
-                IterationCost(*((np.subtract(*pair) / (window.end - window.start)).tolist() for pair in pairs))
-            )
-        return costs
+    sent = [now - then for now, then in zip(end.sent_bytes, start.sent_bytes, strict=True)]
+    received = [now - then for now, then in zip(end.received_bytes, start.received_bytes, strict=True)]
+    return ClusterUsage(
+        wall_seconds=wall_seconds,
+        worker_cpu_seconds=sum(worker_cpu_seconds),
+        busiest_worker_cpu_seconds=max(worker_cpu_seconds),
+        coordinator_cpu_seconds=cpu_seconds.get(COORDINATOR, 0),
+        other_cpu_seconds=max(0, busy_seconds - sum(cpu_seconds.values())),
+        sent_bytes=sum(sent),
+        busiest_link_bytes=max(sent + received) if len(machines.network.hosts) > 1 else None,
+        tcp_segments=end.tcp_segments - start.tcp_segments,
+    )

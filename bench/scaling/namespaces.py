@@ -1,4 +1,4 @@
-"""A private network of Linux network namespaces, joined by a bridge, with links that `tc tbf` can shape.
+"""Private networks in Linux network namespaces: one loopback device, or hosts with links that `tc tbf` can shape.
 
 The namespaces have no names, so they cannot collide with others. They exist only while a process or a file descriptor
 refers to them, so the kernel removes them however the benchmark ends. The machine's own network is never changed.
@@ -8,12 +8,10 @@ import contextlib
 import ctypes
 import os
 import pathlib
-import signal
 import subprocess
 from collections.abc import Iterator
 
 CLONE_NEWNET = 0x40000000
-PR_SET_PDEATHSIG = 1
 # Jumbo frames, as in cloud networks, keep the CPU cost of shaping low.
 MTU = 9000
 # The bucket holds one frame, so that an idle link cannot save up bandwidth.
@@ -38,11 +36,6 @@ def check_status(status: int, action: str) -> None:
         raise OSError(f"cannot {action}: {reason}; run as root, or under `unshare --map-root-user --net`")
 
 
-def die_with_parent() -> None:
-    """Makes the kernel kill the calling process when its parent ends."""
-    LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-
-
 def open_current_namespace() -> int:
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
@@ -63,7 +56,6 @@ class NetworkNamespace:
         with restore_namespace():
             check_status(LIBC.unshare(CLONE_NEWNET), "create a network namespace")
             self.descriptor = open_current_namespace()
-            self.statistics = os.open("/proc/thread-self/net/dev", os.O_RDONLY)
             for name, value in SYSCTLS.items():
                 if (path := pathlib.Path("/proc/sys/net", name)).exists():
                     path.write_text(value)
@@ -82,16 +74,40 @@ class NetworkNamespace:
             subprocess.run([tool, "-batch", "-"], input="\n".join(commands), text=True, check=True, env=environment)
 
     def close(self) -> None:
-        os.close(self.statistics)
         os.close(self.descriptor)
 
 
-class VirtualHost(NetworkNamespace):
+class NetworkHost(NetworkNamespace):
+    """A namespace whose processes communicate through one device."""
+
+    def __init__(self, address: str, device: str) -> None:
+        super().__init__()
+        self.address = address
+        self.device = device
+        self.configure("ip", ["link set dev lo up"])
+
+    def read_statistics(self, file: str) -> list[str]:
+        with self.enter():
+            return pathlib.Path("/proc/thread-self/net", file).read_text().splitlines()
+
+    def count_bytes(self) -> tuple[int, int]:
+        """Returns the bytes that the device has received and sent, with all headers."""
+        line = next(line for line in self.read_statistics("dev") if line.strip().startswith(f"{self.device}:"))
+        fields = line.partition(":")[2].split()
+        return int(fields[0]), int(fields[8])
+
+    def count_segments(self) -> int:
+        """Returns the TCP segments sent, without pure acknowledgments and retransmissions."""
+        names, values = (line.split() for line in self.read_statistics("netstat") if line.startswith("TcpExt:"))
+        return int(values[names.index("TCPOrigDataSent")])
+
+
+class VirtualHost(NetworkHost):
     """A namespace with one link, `eth0`, to a port of the bridge."""
 
     def __init__(self, switch: NetworkNamespace, number: int) -> None:
-        super().__init__()
-        self.address, self.port = f"{SUBNET}.{number}", f"port{number}"
+        super().__init__(f"{SUBNET}.{number}", "eth0")
+        self.port = f"port{number}"
         peer = f"peer name eth0 netns /proc/{os.getpid()}/fd/{self.descriptor}"
         switch.configure(
             "ip", [f"link add name {self.port} type veth {peer}", f"link set dev {self.port} mtu {MTU} master lan up"]
@@ -99,7 +115,6 @@ class VirtualHost(NetworkNamespace):
         self.configure(
             "ip",
             [
-                "link set dev lo up",
                 # Without segmentation offload, the counters include the headers of every frame.
                 f"link set dev eth0 mtu {MTU} gso_max_segs 1 up",
                 f"address add {self.address}/24 dev eth0 noprefixroute",
@@ -108,11 +123,17 @@ class VirtualHost(NetworkNamespace):
             ],
         )
 
-    def count_bytes(self) -> tuple[int, int]:
-        """Returns the bytes that the link has received and sent, with all headers."""
-        lines = os.pread(self.statistics, 1 << 16, 0).decode().splitlines()
-        fields = next(line for line in lines if line.strip().startswith("eth0:")).partition(":")[2].split()
-        return int(fields[0]), int(fields[8])
+
+class LoopbackNetwork:
+    """One host for all processes. Nothing else uses its loopback device, so the counters have only their traffic."""
+
+    def __init__(self, workers: int) -> None:
+        self.coordinator = NetworkHost("127.0.0.1", "lo")
+        self.workers = [self.coordinator] * workers
+        self.hosts = [self.coordinator]
+
+    def close(self) -> None:
+        self.coordinator.close()
 
 
 class VirtualNetwork:
@@ -130,10 +151,6 @@ class VirtualNetwork:
         self.switch.configure("tc", [f"qdisc replace dev {host.port} {qdisc}" for host in self.hosts])
         for host in self.hosts:
             host.configure("tc", [f"qdisc replace dev eth0 {qdisc}"])
-
-    def lift_limits(self) -> None:
-        # Deleting the queues would drop the packets in them.
-        self.shape(100_000)
 
     def close(self) -> None:
         for namespace in [*self.hosts, self.switch]:

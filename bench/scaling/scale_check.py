@@ -19,11 +19,19 @@ import sys
 import tempfile
 import time
 
-from workloads import BoostedTrees, describe_job
+from generate import draw_floats, write_table
 
 FEATURES = 10
 WORKERS = 2
 MAX_CPU_RATIO = 11
+BOOSTING = {
+    "algorithm": "gradient_boosting",
+    "task": "binary",
+    "max_leaves": 31,
+    "max_bins": 255,
+    "learning_rate": 0.1,
+    "min_samples_leaf": 20,
+}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -33,6 +41,18 @@ class JobUsage:
     coordinator_mib: int
     worker_mib: list[int]
     auc: float
+
+
+def describe_job(table: pathlib.Path, train: dict) -> dict:
+    return {
+        "version": 1,
+        "name": "scaling",
+        "seed": 7,
+        "tables": {"rows": f"{table}/"},
+        "columns": {"target": "label"},
+        "split": {"by": "column", "column": "part"},
+        "train": train,
+    }
 
 
 def read_peak_memory(parent: int) -> dict[int, int]:
@@ -75,10 +95,10 @@ def run_job(program: pathlib.Path, folder: pathlib.Path, job: dict, memory_mib: 
 
 def measure_jobs(options: argparse.Namespace, rows: int) -> dict[str, JobUsage]:
     with tempfile.TemporaryDirectory(prefix="sheaf-scaling-") as name:
-        folder, trees = pathlib.Path(name).resolve(), BoostedTrees(rows, features=FEATURES)
-        table = trees.write_table(folder / "table", seed=1)
+        folder = pathlib.Path(name).resolve()
+        table = write_table(folder / "table", draw_floats(FEATURES), rows, seed=1)
         jobs = {
-            f"{options.trees} boosted trees": trees.describe_job(table, options.trees),
+            f"{options.trees} boosted trees": describe_job(table, BOOSTING | {"trees": options.trees}),
             "Logistic regression": describe_job(table, {"algorithm": "logistic_regression"}),
         }
         return {name: run_job(options.program.resolve(), folder, job, options.memory_mib) for name, job in jobs.items()}
