@@ -153,6 +153,11 @@ impl WorkerMetrics {
         self.inner.peer_bytes.inc_by(bytes as u64);
     }
 
+    /// Counts the share of a loop's member that sends no state as one block, as the coordinator does.
+    pub(crate) fn record_loop_block(&self) {
+        self.inner.pushed_blocks.inc();
+    }
+
     /// Counts a message to another member of a step loop.
     pub(crate) fn record_loop_message(&self) {
         self.inner.loop_messages.inc();

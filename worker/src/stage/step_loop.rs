@@ -246,6 +246,8 @@ impl StepLoop {
             let channels = PushChannels { data_client: &mut exchange.client.clone(), control_stream };
             let pushed = push_result(channels, header, 0, state, /* timings */ None, self.runner.resources()).await;
             pushed.map_err(|status| LoopError::Lost(retryable(&format!("send the state: {}", status.message()))))?;
+        } else {
+            self.runner.resources().metrics.record_loop_block();
         }
         self.runner.resources().metrics.record_result(&ComputeResult::default());
         *lock(retained) = Some(Arc::clone(&self.replica)).filter(|_| status == LoopStatus::Paused);
