@@ -18,6 +18,7 @@ mod spark;
 mod target;
 mod triggers;
 mod ui;
+mod value_parsers;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -56,6 +57,7 @@ pub use spark::{SparkSubmitArgs, SyntaxRule};
 pub use target::TargetArgs;
 pub use triggers::{AddTriggerArgs, TriggerArgs, TriggersCommand};
 pub use ui::{UiArgs, UiHttpsArgs};
+use value_parsers::{parse_duration_or_zero, parse_log_format, parse_name_value};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -637,24 +639,6 @@ fn help_with_dataset_sizes(examples: &str) -> String {
     };
     let sizes: String = sheaf_data_demo::DATASETS.iter().map(format_line).collect();
     format!("Default sizes:{sizes}\n\n{examples}")
-}
-
-fn parse_log_format(text: &str) -> Result<LogFormat, String> {
-    text.parse()
-}
-
-/// Parses a duration that may also be `0s`.
-fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
-    if text == "0s" { Ok(Duration::ZERO) } else { duration(text) }
-}
-
-/// Parses a `NAME=VALUE` argument.
-fn parse_name_value(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or_else(|| format!("expected NAME=VALUE, got `{text}`"))?;
-    if name.is_empty() {
-        return Err(format!("`{text}` has no name before the equals sign"));
-    }
-    Ok((name.to_owned(), value.to_owned()))
 }
 
 #[cfg(test)]
