@@ -161,6 +161,17 @@ class Sorts(QueryCase):
             with self.subTest(query):
                 self.assert_matches_duckdb(query, f"{THREE_WORKERS} --target-partitions 11", is_ordered=True)
 
+    def test_tiles_and_distributions_are_computed_in_ranges(self):
+        # There are fewer tiles than rows, with and without a remainder, and more tiles than rows.
+        tiles = ", ".join(f"ntile({count}) OVER w AS tiles_{count}" for count in [1, 11, 1000, 200_000])
+        peers = "percent_rank() OVER w AS share, cume_dist() OVER w AS below, rank() OVER w AS place"
+        for calls, order in [(tiles, "tag DESC NULLS LAST, id"), (peers, "id % 1009 DESC")]:
+            query = f"SELECT id, {calls} FROM readings WINDOW w AS (ORDER BY {order})"
+            with self.subTest(query):
+                found = self.query(query, THREE_WORKERS).sort_by("id")
+                self.assertEqual(found.to_pydict(), self.query_duckdb(query).sort_by("id").to_pydict())
+                self.assert_no_task_has_all_rows(self.analyze(query, THREE_WORKERS))
+
     def test_peers_have_one_rank_in_full_tier(self):
         query = "SELECT id, rank() OVER (ORDER BY x DESC NULLS LAST) AS r FROM readings"
         found, expected = (self.query(query, options).sort_by("id") for options in (THREE_WORKERS, ONE_TASK))

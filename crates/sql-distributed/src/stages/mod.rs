@@ -5,7 +5,7 @@
 //!
 //! * `graph` collects the stages, and runs identical ones once.
 //! * `adaptive` rewrites a stage when its inputs have finished.
-//! * `bloom_filter`, `skew`, `build_side` and `range_sort` are those rewrites.
+//! * `bloom_filter`, `skew`, `build_side`, `range_sort` and `ranking` are those rewrites.
 
 mod adaptive;
 mod bloom_filter;
@@ -13,6 +13,7 @@ mod build_side;
 mod graph;
 mod operators;
 mod range_sort;
+mod ranking;
 mod skew;
 pub(crate) mod uncut;
 

@@ -42,6 +42,14 @@ pub(super) fn skip_row_wise(mut node: &PlanRef) -> &PlanRef {
     node
 }
 
+/// Replaces the highest operator that is not row-wise.
+pub(super) fn replace_below_row_wise(plan: &PlanRef, replacement: PlanRef) -> Result<PlanRef> {
+    if !is_row_wise(plan) {
+        return Ok(replacement);
+    }
+    with_inputs(Arc::clone(plan), vec![replace_below_row_wise(plan.children()[0], replacement)?])
+}
+
 /// Replaces the first operator of type `T` that is reached by following the last input of each operator.
 pub(super) fn replace_first<T: ExecutionPlan>(plan: &PlanRef, replace: &dyn Fn(&T) -> Result<PlanRef>) -> Result<PlanRef> {
     if let Some(found) = plan.downcast_ref::<T>() {

@@ -1,34 +1,31 @@
-//! Range partitioning of global sorts: a final ORDER BY, and `row_number` or `rank` over all rows.
+//! Range partitioning of global sorts: a final ORDER BY, and [ranking functions](super::ranking) over all rows.
 //!
 //! The input is written once, so that it is not computed twice. Three stages follow:
 //!
 //! 1. The sort keys are sampled.
 //! 2. Each task derives the same bounds from the sample, and shuffles its rows by range.
-//! 3. Each task sorts one range. It adds the measured number of rows in earlier ranges to its ranks.
+//! 3. Each task sorts one range. Its ranks follow from the measured numbers of rows in the ranges.
 //!
 //! Rows with equal keys fall into one range, so the bounds never affect the result.
 
 use std::sync::Arc;
 
 use ballista_core::execution_plans::ShuffleReaderExec;
-use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, case, cast, lit};
+use datafusion::common::Result;
 use datafusion::physical_expr::{LexOrdering, PhysicalExprRef, PhysicalSortExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_plan::Partitioning;
 use datafusion::physical_plan::empty::EmptyExec;
-use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
-use datafusion::physical_plan::windows::{BoundedWindowAggExec, StandardWindowExpr, WindowExpr, WindowUDFExpr};
-use datafusion::physical_plan::{InputOrderMode, Partitioning};
 use sheaf_sql_operators::scan::scan_order::is_in_scan_order;
 
 use super::adaptive::{find_reader, measure, regroup};
 use super::graph::{StageGraph, StageOutput};
-use super::operators::{PlanRef, column, project, replace_first, skip_row_wise};
+use super::operators::{PlanRef, column, project, replace_below_row_wise, replace_first, skip_row_wise};
+use super::ranking::{is_global_ranking, list_window_calls, rank_within_ranges};
 use crate::planning::size_estimate::estimate_rows;
-use crate::summary::{ApplySummaryExec, KeyOrder, KeySummary, SummarizeExec, SummaryUse, find_partition_labels};
+use crate::summary::{ApplySummaryExec, KeyOrder, KeySummary, SummarizeExec, SummaryUse};
 
 /// The smallest input that is divided into ranges, in rows.
 const MIN_ROWS: usize = 100_000;
@@ -53,17 +50,16 @@ pub(super) struct GlobalSort {
 impl GlobalSort {
     pub(super) fn find(plan: &PlanRef) -> Result<Option<Self>> {
         let top = skip_row_wise(plan);
-        let window = top.downcast_ref::<BoundedWindowAggExec>();
-        let functions = window.map(BoundedWindowAggExec::window_expr).unwrap_or_default();
-        let merged = window.map_or(top, BoundedWindowAggExec::input);
+        let functions = list_window_calls(top).unwrap_or_default();
+        let has_window = !functions.is_empty();
+        let merged = if has_window { top.children()[0] } else { top };
         let Some(merge) = merged.downcast_ref::<SortPreservingMergeExec>() else { return Ok(None) };
         let sort = skip_row_wise(merge.input());
         // A sort by row position costs nothing directly above its scan.
         let sorts_all_rows = sort.downcast_ref::<SortExec>().is_some_and(|sort| !is_in_scan_order(sort))
             && sort.fetch().is_none()
             && merged.fetch().is_none();
-        if !sorts_all_rows || !functions.iter().all(|function| as_ranking(function).is_some()) || estimate_rows(sort)? < MIN_ROWS
-        {
+        if !sorts_all_rows || !functions.iter().all(is_global_ranking) || estimate_rows(sort)? < MIN_ROWS {
             return Ok(None);
         }
 
@@ -76,7 +72,7 @@ impl GlobalSort {
             keys.push(key.clone());
         }
         let input = replace_first::<SortExec>(merge.input(), &|sort| Ok(Arc::clone(sort.input())))?;
-        let found = Self { plan: Arc::clone(plan), input, order: merge.expr().clone(), keys, has_window: window.is_some() };
+        let found = Self { plan: Arc::clone(plan), input, order: merge.expr().clone(), keys, has_window };
         Ok(Some(found).filter(|found| !found.keys.is_empty()))
     }
 
@@ -105,20 +101,13 @@ impl GlobalSort {
         let Self { order, has_window, .. } = self;
         graph.stages[last].adapt(move |plan| {
             let plan = match has_window {
-                true => replace_first::<BoundedWindowAggExec>(&plan, &|window| rank_within_ranges(window, &order))?,
+                true => replace_below_row_wise(&plan, rank_within_ranges(skip_row_wise(&plan), &order)?)?,
                 false => replace_first::<SortPreservingMergeExec>(&plan, &|merge| Ok(Arc::clone(merge.input())))?,
             };
             gather_small_input(plan)
         });
         Ok(last)
     }
-}
-
-/// Returns a window function if its value is one more than a number of earlier rows in the whole input.
-fn as_ranking(function: &Arc<dyn WindowExpr>) -> Option<&StandardWindowExpr> {
-    let standard = function.as_any().downcast_ref::<StandardWindowExpr>()?;
-    let name = standard.get_standard_func_expr().as_any().downcast_ref::<WindowUDFExpr>()?.fun().name();
-    (matches!(name, "row_number" | "rank") && function.partition_by().is_empty()).then_some(standard)
 }
 
 fn sort_partitions(input: PlanRef, order: LexOrdering) -> PlanRef {
@@ -141,48 +130,4 @@ fn gather_small_input(plan: PlanRef) -> Result<PlanRef> {
         return Ok(plan);
     }
     replace_first::<ShuffleReaderExec>(&plan, &|reader| regroup(reader, vec![reader.partition.concat()]))
-}
-
-/// Rewrites `rank() OVER (ORDER BY …)` as `offset + rank() OVER (PARTITION BY offset ORDER BY …)`, where `offset` is the
-/// number of rows in earlier ranges.
-fn rank_within_ranges(window: &BoundedWindowAggExec, order: &LexOrdering) -> Result<PlanRef> {
-    let reader = find_reader(window.input())?;
-    let mut offsets = Vec::new();
-    let mut rows = 0;
-    for (label, blocks) in find_partition_labels(reader.partition.len())?.into_iter().zip(&reader.partition) {
-        offsets.push((lit(label), lit(ScalarValue::UInt64(Some(rows)))));
-        rows += measure(blocks)?.rows as u64;
-    }
-    let columns = window.input().schema().fields().len();
-    let labeled = regroup(reader, reader.partition.clone())?;
-    let offset = case(Some(column(&labeled, columns)), offsets, Some(lit(0_u64)))?;
-    let input = project(labeled, columns, &[offset])?;
-
-    let offset = column(&input, columns);
-    let mut range_order = LexOrdering::from([PhysicalSortExpr::new_default(Arc::clone(&offset))]);
-    range_order.extend(order.iter().cloned());
-    let functions = window.window_expr().iter().filter_map(as_ranking).map(|function| {
-        let call = Arc::clone(function.get_standard_func_expr());
-        let frame = Arc::clone(function.get_window_frame());
-        Arc::new(StandardWindowExpr::new(call, std::slice::from_ref(&offset), function.order_by(), frame)) as Arc<dyn WindowExpr>
-    });
-    let sorted = sort_partitions(input, range_order);
-    let ranked: PlanRef = Arc::new(BoundedWindowAggExec::try_new(
-        functions.collect(),
-        sorted,
-        InputOrderMode::Sorted,
-        /* can_repartition */ true,
-    )?);
-
-    let schema = ranked.schema();
-    let mut outputs = Vec::new();
-    for (index, field) in schema.fields().iter().enumerate().filter(|(index, _)| *index != columns) {
-        let mut value = column(&ranked, index);
-        if index > columns {
-            value =
-                Arc::new(BinaryExpr::new(value, Operator::Plus, cast(Arc::clone(&offset), &schema, field.data_type().clone())?));
-        }
-        outputs.push((value, field.name().clone()));
-    }
-    Ok(Arc::new(ProjectionExec::try_new(outputs, ranked)?))
 }
