@@ -104,7 +104,7 @@ fn measure_lexeme(text: &str, first: char, dialect: SqlDialect) -> (LexemeKind, 
 }
 
 fn measure_line(text: &str) -> usize {
-    text.find('\n').unwrap_or(text.len())
+    text.find(['\n', '\r']).unwrap_or(text.len())
 }
 
 /// Returns the length of the quoted text at the start. A doubled quote does not end it.
@@ -122,12 +122,12 @@ fn measure_quoted(text: &str, has_escapes: bool) -> usize {
 
 /// Returns the length of the comment that starts with `--` or `/*`, or `None` if it is not closed.
 ///
-/// Block comments nest. In Spark's dialect a hint does not, a carriage return ends a line, and a backslash continues one.
+/// Block comments nest, and a carriage return ends a line. In Spark's dialect a hint does not nest, and a backslash continues
+/// a line.
 pub fn measure_comment(text: &str, dialect: SqlDialect) -> Option<usize> {
     let is_spark = dialect == SqlDialect::Spark;
     if text.starts_with("--") {
-        let is_end =
-            |at: &usize| if text[*at..].starts_with('\n') { !(is_spark && text[..*at].ends_with('\\')) } else { is_spark };
+        let is_end = |at: &usize| !(is_spark && text[..*at].ends_with('\\') && text[*at..].starts_with('\n'));
         return Some(text.match_indices(['\n', '\r']).map(|(at, _)| at).find(is_end).unwrap_or(text.len()));
     }
 
@@ -158,11 +158,12 @@ mod tests {
     #[test]
     fn a_script_has_the_comments_of_its_dialect() {
         use SqlDialect::{Sheaf, Spark};
-        let cases: [(SqlDialect, &str, &[&str]); 7] = [
+        let cases: [(SqlDialect, &str, &[&str]); 8] = [
             (Sheaf, "a; b /* c; d", &["a", "b /* c; d"]),
             (Spark, "a; /* /* b */ c", &["a", "/* /* b */ c"]),
             (Spark, "a; b /* /*+ c */ d", &["a", "b /* /*+ c */ d"]),
             (Spark, "a /* /*+ c */; d", &["a", "d"]),
+            (Sheaf, "# a\rb -- c\rd; e", &["b -- c\rd", "e"]),
             (Spark, "a; b -- c\rd", &["a", "b -- c\rd"]),
             (Spark, "a -- b\\\n; c", &["a"]),
             (Sheaf, "a -- b\\\n; c", &["a", "c"]),

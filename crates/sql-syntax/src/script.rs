@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use sheaf_errors::JobError;
+use sheaf_errors::{ErrorCode, JobError};
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::error::SqlResult;
+use sheaf_sql_spec::error::{SqlError, SqlResult};
 use sheaf_sql_spec::scanner::{scan, split_statements};
 use sheaf_sql_spec::spark_settings::SessionHints;
 use sheaf_sql_spec::sql_models::STATEMENT_PATH;
@@ -13,13 +13,35 @@ use sheaf_table_spec::SqlDialect;
 
 use crate::parser::MAX_SQL_BYTES;
 use crate::references::list_references;
-use crate::statement::SqlStatement;
+use crate::statement::{SqlStatement, StatementKind};
+use crate::{default_dialect, spark};
 
 /// The maximum number of statements.
 const MAX_STATEMENTS: usize = 1_000;
 
 /// Returns the statements of a script, of which there is at least one. Each keeps its line and column in the script.
 pub fn parse_script(script: &SqlQuery) -> Result<Vec<SqlStatement>, JobError> {
+    let statements = parse_statements(script)?;
+    if !statements.iter().all(SqlStatement::is_query) {
+        check_line_comments(script).map_err(|error| script.add_position(error, STATEMENT_PATH))?;
+    }
+    Ok(statements)
+}
+
+/// Rejects a comment that hides the next line, as one with a Windows path does in Spark's dialect. That line may be a `WHERE`.
+fn check_line_comments(script: &SqlQuery) -> SqlResult<()> {
+    let mut lexemes = scan(script.text(), script.dialect());
+    match lexemes.find(|lexeme| lexeme.text.starts_with("--") && lexeme.text.trim_end().contains('\n')) {
+        Some(comment) => {
+            let error =
+                SqlError::new("the comment ends in a backslash, so it continues on the next line", "remove the backslash");
+            Err(error.with_code(ErrorCode::SyntaxError).at(comment.span.start))
+        }
+        None => Ok(()),
+    }
+}
+
+fn parse_statements(script: &SqlQuery) -> Result<Vec<SqlStatement>, JobError> {
     let text = script.as_written();
     let spans = split_statements(&text, script.dialect());
     if spans.len() > MAX_STATEMENTS && text.len() <= MAX_SQL_BYTES {
@@ -42,9 +64,20 @@ pub fn parse_script(script: &SqlQuery) -> Result<Vec<SqlStatement>, JobError> {
         previous_end = span.end;
         let sql = isolate(&text, script.dialect(), comments, span).map_err(|error| error.into_job_error(STATEMENT_PATH))?;
         // The position tells which statement is wrong.
-        statements.push(SqlStatement::parse(&sql).map_err(|error| sql.add_position(error, STATEMENT_PATH))?);
+        statements.push(parse_known_statement(&sql).map_err(|error| sql.add_position(error, STATEMENT_PATH))?);
     }
     Ok(statements)
+}
+
+/// Parses a statement, and gives the planner's error for an unknown one before any other has run. It may well be the rest of
+/// the previous statement, after a stray semicolon.
+fn parse_known_statement(sql: &SqlQuery) -> SqlResult<SqlStatement> {
+    let statement = SqlStatement::parse(sql)?;
+    match (&statement.kind, sql.dialect()) {
+        (StatementKind::Unsupported, SqlDialect::Sheaf) => default_dialect::parse_query(sql.text()).map(|_| statement),
+        (StatementKind::Unsupported, SqlDialect::Spark) => spark::parse_query(sql).map(|_| statement),
+        _ => Ok(statement),
+    }
 }
 
 /// Returns a statement with white space in place of the text before it. `comments` is the text since the previous statement.

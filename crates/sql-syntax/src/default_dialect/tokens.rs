@@ -1,5 +1,6 @@
 //! The first stage of the default dialect's parser: sqlparser's tokens, and their counterparts with byte offsets.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -8,6 +9,8 @@ use std::sync::Arc;
 
 use sheaf_errors::ErrorCode;
 use sheaf_sql_spec::error::{SqlError, SqlResult};
+use sheaf_sql_spec::scanner::{LexemeKind, scan};
+use sheaf_table_spec::SqlDialect;
 use sqlparser::ast::Ident;
 use sqlparser::dialect::GenericDialect;
 use sqlparser::parser::{Parser as SqlParser, ParserError};
@@ -116,6 +119,7 @@ impl ParsedText {
 
 /// Returns sqlparser's tokens. The statements of a script start with much white space, each character of which would be one.
 fn read_tokens(sql: &str) -> SqlResult<Vec<TokenWithSpan>> {
+    let sql = blank_misread_comments(sql);
     let trimmed = sql.trim_start();
     let skipped = &sql[..sql.len() - trimmed.len()];
     let lines = skipped.matches('\n').count() as u64;
@@ -130,6 +134,29 @@ fn read_tokens(sql: &str) -> SqlResult<Vec<TokenWithSpan>> {
         token.span = Span::new(shift(token.span.start), shift(token.span.end));
     }
     Ok(tokens)
+}
+
+/// Replaces the comments that sqlparser would misread by spaces, keeping all lines and columns. It would run the content of
+/// MySQL's `/*! … */`, continue a line comment after a carriage return, and take `||/*` for an operator.
+fn blank_misread_comments(sql: &str) -> Cow<'_, str> {
+    if !sql.contains("/*") && !sql.contains('\r') {
+        return Cow::Borrowed(sql);
+    }
+    let mut blanked = String::with_capacity(sql.len());
+    let mut end = 0;
+    for comment in scan(sql, SqlDialect::Sheaf).filter(|lexeme| lexeme.kind == LexemeKind::Comment) {
+        let (before, after) = (&sql[..comment.span.start], &sql[comment.span.end..]);
+        let is_misread = match comment.text.as_bytes() {
+            [b'/', b'*', rest @ ..] => rest.starts_with(b"!") || before.ends_with('|'),
+            _ => after.starts_with('\r') && !after.starts_with("\r\n"),
+        };
+        if is_misread {
+            blanked.push_str(&before[end..]);
+            blanked.extend(comment.text.chars().map(|character| if character == '\n' { character } else { ' ' }));
+            end = comment.span.end;
+        }
+    }
+    Cow::Owned(blanked + &sql[end..])
 }
 
 /// Reads `${name}` as a parameter, so that the reader of a job file can explain the mistake. The planner rejects it.

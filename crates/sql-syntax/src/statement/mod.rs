@@ -20,6 +20,7 @@ use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::error::{SqlError, SqlResult, reject};
 use sheaf_sql_spec::scanner::{LexemeKind, scan};
 use sheaf_sql_spec::spark_settings::SessionHints;
+use sheaf_sql_spec::stored_form::SESSION_HINT;
 use sheaf_sql_spec::table_change::ChangeOperation;
 use sheaf_table_spec::SqlDialect;
 
@@ -168,11 +169,35 @@ fn parse_statement<G: Grammar>(parser: &mut Parser<'_, G>, sql: &SqlQuery) -> Sq
     }
 
     let tree = parser.take_root(start, names);
+    if G::DIALECT == SqlDialect::Spark
+        && matches!(&kind, StatementKind::Catalog(statement) if matches!(**statement, CatalogStatement::Change(_)))
+    {
+        check_session_hints(parser.sql, &tree)?;
+    }
     while parser.eat(";") {}
     match parser.peek(0) {
         TokenKind::End => Ok(SqlStatement { sql: sql.clone(), session: parser.session.clone(), kind, tree }),
         TokenKind::Invalid(error) => Err(SqlError::clone(error)),
         _ => reject("more than one SQL statement", "run them one by one"),
+    }
+}
+
+/// Rejects a `SESSION` hint between the parts of a table change, because only those parts reach its queries.
+fn check_session_hints(sql: &str, statement: &SyntaxNode) -> SqlResult<()> {
+    if !sql.contains(SESSION_HINT) {
+        return Ok(());
+    }
+    let is_lost = |offset: &usize| {
+        let preceding = statement.children.partition_point(|part| part.span.start <= *offset);
+        statement.span.contains(offset) && statement.children[..preceding].last().is_none_or(|part| part.span.end <= *offset)
+    };
+    let hints = scan(sql, SqlDialect::Spark).filter(|lexeme| lexeme.text.starts_with(SESSION_HINT));
+    match hints.map(|hint| hint.span.start).find(is_lost) {
+        Some(offset) => {
+            let hint = "put it before the statement, or in parentheses together with its expression";
+            Err(SqlError::unsupported("a SESSION hint in this position", hint).at(offset))
+        }
+        None => Ok(()),
     }
 }
 

@@ -216,6 +216,46 @@ fn a_script_with_an_unclosed_comment_is_rejected() {
 }
 
 #[test]
+fn comments_hide_no_clause_and_add_none() {
+    let find_tables = |dialect, sql: &str| -> Vec<String> {
+        let statements = parse_script(&SqlQuery::new(dialect, sql)).unwrap();
+        statements.iter().flat_map(|statement| list_references(&statement.tree, dialect)).map(|table| table.name).collect()
+    };
+    for dialect in DIALECTS {
+        assert_eq!(find_tables(dialect, "SELECT 1 -- é\rFROM a; SELECT 'x -- y\r' -- c\r\nFROM b"), ["a", "b"], "{dialect:?}");
+        assert_eq!(find_tables(dialect, "SELECT 'a'||/* é */'b' FROM a /*! , b\n */, c"), ["a", "c"], "{dialect:?}");
+    }
+
+    let hidden_filter = "DELETE FROM t -- C:\\data\\\nWHERE id IN (SELECT id FROM u)";
+    assert!(find_tables(SqlDialect::Sheaf, hidden_filter).contains(&"u".to_owned()));
+    for script in [hidden_filter.to_owned(), format!("{hidden_filter}\n; SELECT 1")] {
+        assert_eq!(parse_script(&SqlQuery::new(SqlDialect::Spark, script)).unwrap_err().path, "sql[1:15]");
+    }
+}
+
+#[test]
+fn a_stray_semicolon_or_an_unknown_statement_rejects_the_script() {
+    for dialect in DIALECTS {
+        for rest in ["WHERE id = 1", "AND id < 3", "SELEC 1", "DROP TABEL t", "ROLLBACK"] {
+            assert!(parse_script(&SqlQuery::new(dialect, format!("DELETE FROM t; {rest}"))).is_err(), "{dialect:?}: {rest}");
+        }
+    }
+}
+
+#[test]
+fn a_session_hint_that_a_change_would_ignore_is_rejected() {
+    let parse =
+        |sql: &str| SqlStatement::parse(&SqlQuery::new(SqlDialect::Spark, sql.replace('@', "/*+ SESSION(ansi = false) */")));
+    for sql in ["UPDATE t SET a = @ f(1)", "UPDATE @ t SET a = 1", "DELETE FROM t WHERE @ f(1)"] {
+        assert!(parse(sql).is_err(), "{sql}");
+    }
+    let merge = "MERGE INTO t USING (@ SELECT 1 AS a) s ON t.a = s.a WHEN MATCHED THEN UPDATE SET a = (@ f(1))";
+    for sql in ["@ UPDATE t SET a = 1", "UPDATE t SET a = (@ f(1)), b = 1 + @ f(1)", merge] {
+        assert!(parse(sql).is_ok(), "{sql}");
+    }
+}
+
+#[test]
 fn an_error_in_a_script_has_its_line_and_column() {
     let script = "SELECT ';' FROM 'a.csv'; -- ;\n  DELETE FROM t WHERE a = 1; DROP TABLE t u";
     assert_eq!(parse_script(&SqlQuery::plain(script)).unwrap_err().path, "sql[2:43]");
