@@ -264,6 +264,7 @@ impl StageRun {
     fn describe_position(&self) -> String {
         match self.latest_step {
             Some(step) if self.step_loop.is_some() => format!("during the steps from {step}"),
+            Some(step) if self.has_completed_loop => format!("after the steps from {step}"),
             Some(step) => format!("between steps {step} and {}", step.next()),
             None => "before the first step".to_owned(),
         }
