@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use sheaf_tests::cluster::{FollowedJob, JobLogLine, WorkerLaunchOptions};
-use sheaf_tests::{ClusterOptions, GroupNetwork, SheafRunner, TestCluster, write_parts};
+use sheaf_tests::{ClusterOptions, GroupNetwork, SheafRunner, TestCluster, TestRowGenerator, write_parts, write_table};
 
 use crate::observability::{metrics, value};
 
@@ -231,7 +231,9 @@ fn check_sharing_and_cancellation(workers: usize, settings: &str) {
 
 /// Writes a job whose rows have 32 numeric features, so that up to 16 workers own a slice of its histograms.
 fn write_wide_job(cluster: &TestCluster, rows: usize, model: &str) {
-    write_parts(&cluster.folder().join("data"), 11, rows);
+    // At most eight workers share a row group, so 64 workers need many of those.
+    let batch = TestRowGenerator::new(11).batch(rows);
+    write_table(&cluster.folder().join("data/rows.parquet"), &batch, &vec![200; rows / 200]);
     let features: Vec<String> = (0..32).map(|index| format!("(id * {}) % 101 / 50.0 AS x{index}", 2 * index + 3)).collect();
     let features = features.join(", ");
     let job = format!(

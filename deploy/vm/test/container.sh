@@ -10,7 +10,8 @@ set -eu
 root=$1
 mkdir -p "$root/etc"
 mount -n --bind "$root" "$root"
-touch /usr/local/bin/sheaf
+# After the first container, this file is the program itself, which must stay unchanged.
+[ -e /usr/local/bin/sheaf ] || touch /usr/local/bin/sheaf
 mount -n --bind "$2" /usr/local/bin/sheaf
 for folder in /bin /sbin /lib /lib64 /usr /dev /proc /sys; do
   if [ -L $folder ]; then

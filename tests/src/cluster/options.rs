@@ -96,6 +96,12 @@ impl ClusterOptions {
         self.with_coordinator_arguments(&["--speculation", "off"])
     }
 
+    /// Makes every step of several workers a round trip through the coordinator.
+    #[must_use]
+    pub fn without_group_loops(self) -> Self {
+        self.with_coordinator_arguments(&["--reduce-scatter", "never"])
+    }
+
     /// Adds command-line arguments for the coordinator.
     #[must_use]
     pub fn with_coordinator_arguments(mut self, arguments: &[&str]) -> Self {

@@ -147,7 +147,9 @@ fn wait_for_shuffle_writer(cluster: &mut TestCluster) -> usize {
 pub fn coordinator_killed_in_prepare(config: &ScenarioConfig) -> ScenarioMeasurements {
     let shop = held_shop_dataset(config);
     let expected = baseline_hash(config, shop);
-    let mut cluster = start_cluster(config, 2, ClusterOptions::workers(0), shop);
+    // The query keeps its stages even if it starts again when only one worker has rejoined.
+    let setup = ClusterOptions::workers(0).with_coordinator_arguments(&["--low-memory-queries", "on"]);
+    let mut cluster = start_cluster(config, 2, setup, shop);
     cluster.hold_query_at(0);
     let job = cluster.submit("job.yaml", &[]);
     cluster.wait_held(&job);

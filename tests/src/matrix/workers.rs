@@ -277,7 +277,8 @@ pub fn straggler(config: &ScenarioConfig) -> ScenarioMeasurements {
         TrainingWorkload { rows: 400_000, shard_rows: 1024, iterations: 600, ..TrainingWorkload::default() },
     );
     let baseline = workload.baseline(config);
-    let mut setup = ClusterOptions::workers(4);
+    // The short form would fit into one step loop, whose members are compared only at its end.
+    let mut setup = config.pick(ClusterOptions::workers(4).without_group_loops(), ClusterOptions::workers(4));
     setup.paranoid = config.long.is_none();
     let mut cluster = TestCluster::start(&config.program, setup);
     cluster.declare_fault(InjectedFault::NodeLoss);
@@ -316,11 +317,11 @@ pub fn straggler(config: &ScenarioConfig) -> ScenarioMeasurements {
     measurements
 }
 
-/// Scale-up: a worker that joins during training contributes within two steps of becoming ready.
+/// Scale-up: a worker that joins between single steps contributes within two steps of becoming ready.
 pub fn worker_joins_during_training(config: &ScenarioConfig) -> ScenarioMeasurements {
     let workload = TrainingWorkload::longer();
     let baseline = workload.baseline(config);
-    let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(2).with_slow_workers());
+    let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(2).with_slow_workers().without_group_loops());
     workload.write(cluster.folder());
     let job = cluster.submit_and_hold(5);
     cluster.start_worker(3);

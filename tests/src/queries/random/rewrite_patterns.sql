@@ -72,7 +72,7 @@ SELECT DISTINCT [f + 1|f + 1|n|s] AS c0 FROM a #ordered ORDER BY c0 [|DESC|NULLS
 
 SELECT [min|max]([f + 1|f + 1|n|s]) AS c0 FROM a GROUP BY @key #ordered ORDER BY c0 [|DESC] LIMIT [1|2|100]
 
-SELECT DISTINCT k, @aggregate OVER (PARTITION BY k) AS c0 FROM a LIMIT 900
+SELECT DISTINCT k, @aggregate OVER (PARTITION BY k) AS c0 FROM a #ordered ORDER BY k LIMIT 900
 
 -- Aggregates that share a state, and string keys straight from a scan.
 SELECT sum(v) AS c0, avg(v) @filter AS c1, stddev(v) AS c2, var_pop(v) AS c3, count(v) AS c4, [sum|avg](f) AS c5
