@@ -467,7 +467,7 @@ impl QueryAttempt {
         let graph = self.graph.read().await;
         if self.settings.uncut {
             let metrics = graph.session_config().get_extension::<ReportedMetrics>().ok_or_else(missing)?;
-            return Ok(metrics.get(1).exchanged_rows);
+            return Ok(metrics.get(1).writer_rows);
         }
         let final_stage = graph.stages().values().find(|stage| stage.output_links().is_empty()).ok_or_else(missing)?;
         let ExecutionStage::Successful(final_stage) = final_stage else { return Err(missing()) };

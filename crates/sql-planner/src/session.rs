@@ -67,6 +67,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     context.register_udwf(sheaf_sql_functions::windows::forecast_survey::forecast_survey());
     context.register_udf(sort_key::tie_breaker());
     context.register_udf(normalize_bundle());
+    context.register_udf(sheaf_sql_operators::shuffle::key_bucket::key_bucket());
     let custom_aggregates =
         [min_max_total_order::min(), min_max_total_order::max(), default_dialect::scalar_subquery::only_row()];
     let custom_aggregates =

@@ -8,6 +8,9 @@
 //! For a partitioned output, such a bucket would have only a few rows of each partition. Some bits of the partition's hash
 //! therefore precede those of the row's hash. Together they select a *sort group*, and a bucket is a range of these. It
 //! has fewer partitions and more rows of each, while even a single partition is sorted in parts of the usual size.
+//!
+//! The buckets of a *keyed* output come from the query instead, which may then need no shuffle for them. Each is sorted by
+//! the row's hash.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,8 +18,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use arrow::array::{ArrayRef, RecordBatch, UInt32Array, UInt64Array};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt32Array, UInt64Array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
 use datafusion::common::hash_utils::create_hashes;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskContext};
@@ -63,6 +66,9 @@ pub struct BucketSpec {
     /// Whether floats are left as they are instead of being canonicalized.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_float_bits: bool,
+    /// Whether the last column of the input is the bucket. It is not a part of the rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_keyed: bool,
     /// For each writer, a key that the shuffle sends to it. It is empty if there is no shuffle.
     pub shuffle_keys: Vec<u64>,
 }
@@ -72,12 +78,14 @@ impl BucketSpec {
     ///
     /// The rows are grouped by bucket while the batch is in the cache, so that the shuffle and the writer copy runs of rows.
     fn assign_buckets(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+        let mut batch = batch.clone();
+        let key_buckets = self.is_keyed.then(|| batch.remove_column(batch.num_columns() - 1));
         let row_schema = Arc::new(schema.project(&(0..batch.num_columns()).collect::<Vec<_>>())?);
         let rows = match self.keeps_float_bits {
             true => sheaf_data_formats::columns::batches::new_batch(&row_schema, batch.columns().to_vec(), batch.num_rows())?,
-            false => sink::canonicalize_batch(batch, &row_schema).map_err(external_error)?,
+            false => sink::canonicalize_batch(&batch, &row_schema).map_err(external_error)?,
         };
-        let routes = UInt64Array::from(self.route_rows(&rows)?);
+        let routes = UInt64Array::from(self.route_rows(&rows, key_buckets.as_ref())?);
         let mut columns: Vec<ArrayRef> = rows.columns().to_vec();
         columns.push(Arc::new(routes.clone()));
         let bucketed = RecordBatch::try_new(Arc::clone(schema), columns)?;
@@ -90,15 +98,20 @@ impl BucketSpec {
     }
 
     /// Returns the values of the bucket column.
-    fn route_rows(&self, rows: &RecordBatch) -> Result<Vec<u64>> {
+    fn route_rows(&self, rows: &RecordBatch, key_buckets: Option<&ArrayRef>) -> Result<Vec<u64>> {
         // The writer of a single bucket computes the hashes itself.
         if self.bits == 0 {
             return Ok(vec![0; rows.num_rows()]);
         }
-        let hash_bits = SORT_GROUP_SHIFT as u32 + self.bits;
+        let hash_bits = SORT_GROUP_SHIFT as u32 + if self.is_keyed { 0 } else { self.bits };
         let hashes = self.ordering.bucket_hashes(rows).map_err(external_error)?;
         let mut routes: Vec<u64> = hashes.iter().map(|hash| (hash >> (u128::BITS - hash_bits)) as u64).collect();
 
+        if let Some(buckets) = key_buckets {
+            for (route, bucket) in routes.iter_mut().zip(buckets.as_primitive::<UInt64Type>().values()) {
+                *route |= bucket << SORT_GROUP_SHIFT;
+            }
+        }
         if self.partition_bits > 0 {
             let partition_hashes = sink::sort_hashes(rows, &self.partition_by).map_err(external_error)?;
             for (route, hash) in routes.iter_mut().zip(partition_hashes) {
@@ -177,6 +190,7 @@ impl BucketExec {
     /// Creates the operator. Its input must have at least one column.
     pub fn try_new(input: Arc<dyn ExecutionPlan>, buckets: BucketSpec) -> Result<Self> {
         let mut fields: Vec<Field> = input.schema().fields().iter().map(|f| f.as_ref().clone()).collect();
+        fields.truncate(fields.len().saturating_sub(usize::from(buckets.is_keyed)));
         if fields.is_empty() {
             return Err(DataFusionError::Plan("the query returns no columns".to_owned()));
         }

@@ -19,7 +19,7 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryRese
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::execution_plan::EmissionType;
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -35,6 +35,8 @@ use super::bucket_spill::{BucketBuffer, BucketRows, MAX_SORT_BYTES};
 use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
 use crate::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
 
+/// The name of the metric that counts the rows which reach the writer.
+pub const INPUT_ROWS_METRIC: &str = "input_rows";
 /// The size in bytes at which a bucket continues in a new file, regardless of the available memory.
 const MAX_FILE_BYTES: usize = 256 << 20;
 
@@ -55,6 +57,9 @@ pub struct ShardWriterOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "whole")]
     pub single_task_bucket_bits: Option<u32>,
+    /// Whether a bucket that is already committed is written again, so that its commit checks that both have the same rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeats_commits: bool,
     /// The output that is written in place of shards.
     pub output: Option<Box<BucketOutput>>,
 }
@@ -122,6 +127,9 @@ impl ExecutionPlan for ShardsExec {
         })?;
         let memory = MemoryConsumer::new(format!("shards[{partition}]")).with_can_spill(true).register(context.memory_pool());
         let disk = SpillDisk::new(&context, &self.metrics, partition);
+        let input_rows = MetricBuilder::new(&self.metrics).counter(INPUT_ROWS_METRIC, partition);
+        let input = input.inspect_ok(move |batch| input_rows.add(batch.num_rows()));
+        let input = Box::pin(RecordBatchStreamAdapter::new(self.input.schema(), input));
         let writer = PartitionWriter { stores: StoreRegistry::clone(&stores), options: self.options.clone(), memory, context };
         let output = stream::once(writer.write(input, disk));
         Ok(Box::pin(RecordBatchStreamAdapter::new(output_schema(), output)))
@@ -159,7 +167,7 @@ impl PartitionWriter {
             groups_by_bucket.entry(group >> partition_bits).or_default().push(group);
         }
         for (bucket, groups) in groups_by_bucket {
-            if committed.contains(&bucket) {
+            if committed.contains(&bucket) && !options.repeats_commits {
                 continue;
             }
             let marker = match &options.output {

@@ -12,15 +12,14 @@ use ballista_core::serde::protobuf::{OperatorMetricsSet, TaskStatus};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::physical_plan::{ExecutionPlan, displayable};
-
-use crate::shuffle::local_exchange::LocalExchangeExec;
+use sheaf_data_shards::buckets::shard_writer::{INPUT_ROWS_METRIC, ShardsExec};
 
 /// The names of the counters, in the order of [`StageMetrics::to_array`].
 pub(crate) const COUNTER_NAMES: [&str; 5] =
     ["peak_memory_bytes", "scanned_bytes", "shuffled_bytes", "spilled_bytes", "replicated_bytes"];
 /// A status has no field for text, so the plan is the name of a counter, after this prefix.
 const PLAN_PREFIX: &str = "plan:";
-const EXCHANGED_ROWS: &str = "exchanged_rows";
+const WRITER_ROWS: &str = "writer_rows";
 const MAX_PLAN_BYTES: usize = 16 << 10;
 const MAX_OPERATOR_CHARS: usize = 200;
 
@@ -39,18 +38,14 @@ pub struct StageMetrics {
     pub replicated_bytes: u64,
     /// The operators of the first task that finished, one per line, each indented below its consumer.
     pub plan: String,
-    /// The rows of the last exchange within a task. In an uncut plan that writes, these are the rows written.
-    pub exchanged_rows: u64,
+    /// The rows that reached the shard writer.
+    pub writer_rows: u64,
 }
 
 impl StageMetrics {
     /// Collects the metrics of the operators of a plan that has run.
     pub(crate) fn from_plan(plan: &dyn ExecutionPlan) -> Self {
-        let mut spine = std::iter::successors(Some(plan), |&operator| operator.children().pop().map(|child| child.as_ref()));
-        let exchange = spine.find(|operator| operator.is::<LocalExchangeExec>());
-        let exchanged_rows = exchange.and_then(|exchange| exchange.metrics()?.output_rows()).unwrap_or(0) as u64;
-
-        let mut totals = Self { exchanged_rows, ..Self::default() };
+        let mut totals = Self::default();
         let mut pending = vec![(plan, 0)];
         while let Some((operator, depth)) = pending.pop() {
             let is_shown = operator.name() != "CancellableExec";
@@ -58,6 +53,9 @@ impl StageMetrics {
 
             let metrics = operator.metrics().unwrap_or_default();
             totals.scanned_bytes += metrics.sum_by_name("bytes_scanned").map_or(0, |bytes| bytes.as_usize() as u64);
+            if operator.is::<ShardsExec>() {
+                totals.writer_rows += metrics.sum_by_name(INPUT_ROWS_METRIC).map_or(0, |rows| rows.as_usize() as u64);
+            }
             totals.spilled_bytes += metrics.spilled_bytes().unwrap_or(0) as u64;
             if is_shown && totals.plan.len() < MAX_PLAN_BYTES {
                 totals.plan += &format!("{}{}\n", "  ".repeat(depth), describe_operator(operator, &metrics));
@@ -76,7 +74,7 @@ impl StageMetrics {
     /// Returns the form in which a task reports its metrics.
     pub(crate) fn encode(&self) -> MetricsSet {
         let counters = ExecutionPlanMetricsSet::new();
-        for (name, value) in COUNTER_NAMES.into_iter().zip(self.to_array()).chain([(EXCHANGED_ROWS, self.exchanged_rows)]) {
+        for (name, value) in COUNTER_NAMES.into_iter().zip(self.to_array()).chain([(WRITER_ROWS, self.writer_rows)]) {
             MetricBuilder::new(&counters).global_counter(name).add(value as usize);
         }
         MetricBuilder::new(&counters).global_counter(format!("{PLAN_PREFIX}{}", self.plan));
@@ -90,8 +88,8 @@ impl StageMetrics {
             let Some(Metric::Count(counter)) = metric.metric else { continue };
             if let Some(index) = COUNTER_NAMES.iter().position(|name| *name == counter.name) {
                 values[index] = counter.value;
-            } else if counter.name == EXCHANGED_ROWS {
-                self.exchanged_rows += counter.value;
+            } else if counter.name == WRITER_ROWS {
+                self.writer_rows += counter.value;
             } else if let Some(plan) = counter.name.strip_prefix(PLAN_PREFIX).filter(|_| self.plan.is_empty()) {
                 self.plan = plan.trim_end().to_owned();
             }

@@ -91,7 +91,7 @@ impl DistributedQueryRunner {
     /// Returns the rows of a result in order.
     ///
     /// A small result is fetched eagerly. A large one is streamed at the client's pace.
-    async fn read_result(&self, mut locations: Vec<PartitionLocation>) -> Result<RowStream, DataError> {
+    pub(super) async fn read_result(&self, mut locations: Vec<PartitionLocation>) -> Result<RowStream, DataError> {
         let is_small = locations.iter().map(count_block_bytes).fold(0, usize::saturating_add) <= SMALL_RESULT_BYTES;
         locations.sort_by_key(|location| (location.partition_id.partition_id, location.map_partition_id));
         let rows: RowStream = Box::pin(self.fetcher.read_blocks(locations, SMALL_RESULT_BYTES).map_err(lost_result_error));

@@ -2,6 +2,7 @@
 
 mod adhoc;
 pub(crate) mod explain;
+mod key_counts;
 pub(crate) mod prepare;
 mod running_query;
 mod single_task;

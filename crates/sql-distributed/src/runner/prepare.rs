@@ -9,13 +9,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use datafusion::common::{DataFusionError, internal_err};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use sheaf_data_output::files::{EncodedOutput, FragmentTarget};
 use sheaf_data_shards::Dataset;
-use sheaf_data_shards::buckets::bucket::{BucketSpec, shuffle_buckets};
+use sheaf_data_shards::buckets::bucket::{BucketExec, BucketSpec, shuffle_buckets};
 use sheaf_data_shards::buckets::bucket_output::BucketOutput;
 use sheaf_data_shards::buckets::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
 use sheaf_data_shards::buckets::shard_writer::{ShardWriterOptions, ShardsExec};
@@ -28,6 +31,8 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
 use sheaf_errors::DiagnosticCode;
 
+use crate::planning::output_key::OutputKey;
+use crate::planning::shuffle_reuse::partition_by_bucket;
 use crate::scheduler::QueryKind;
 use crate::shuffle::partition_count;
 use crate::task_memory::MemoryMode;
@@ -42,6 +47,8 @@ const MIN_BUCKETS: u64 = 8;
 const MAX_BUCKETS: u64 = 4096;
 /// The largest input of a single-task query whose output is one bucket, in bytes.
 const MAX_SINGLE_BUCKET_BYTES: usize = 4 << 20;
+/// The smallest input for which saving a shuffle is worth counting its keys, in bytes.
+const MIN_KEYED_BYTES: u64 = 16 << 20;
 /// The maximum number of bits of a partition's hash in a bucket number. Each halves the writers of a single partition.
 const MAX_PARTITION_BITS: u32 = 4;
 /// The maximum number of rows of an output that are encoded at a time.
@@ -113,7 +120,16 @@ impl DistributedQueryRunner {
         Box::pin(async move {
             let query =
                 dataset_plan.distributed_query.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
-            let (buckets, writer) = plan_writer(&dataset_plan.dataset, query, options)?;
+            let (mut buckets, mut writer) = plan_writer(&dataset_plan.dataset, query, options, /* is_keyed */ false)?;
+            let may_be_keyed = writer.output.is_some()
+                && buckets.partition_by.is_empty()
+                && !query.is_ordered
+                && query.single_task().is_none()
+                && input_file_bytes(&dataset_plan.dataset) >= MIN_KEYED_BYTES
+                && buckets.bits > 0;
+            if may_be_keyed && self.has_even_key((dataset_plan, query), options, buckets.bits, &mut report).await? {
+                (buckets, writer) = plan_writer(&dataset_plan.dataset, query, options, /* is_keyed */ true)?;
+            }
             // Try a single task first, unless the caller has set the number of partitions.
             if let (Some(single_task), None) = (query.single_task(), options.partitions)
                 && let Some(dataset) =
@@ -154,16 +170,13 @@ impl DistributedQueryRunner {
                 let all_markers = markers.read_all().await?;
                 let rows = |markers: &[CommitMarker]| markers.iter().map(CommitMarker::rows).sum::<u64>();
                 // The committed rows must equal those committed earlier plus those shuffled to the writers in this run.
-                if rows(&all_markers) == rows(&previous_markers) + written_rows {
+                let expected_rows = written_rows.map_or(rows(&all_markers), |written| rows(&previous_markers) + written);
+                if rows(&all_markers) == expected_rows {
                     let dataset = self.collect_buckets(&dataset_plan.dataset, &writer, &all_markers).await?;
                     self.execution.stores.delete_directory(&options.replica_dir).await?;
                     return Ok(dataset);
                 }
-                let message = format!(
-                    "{} rows were committed, but {} were expected",
-                    rows(&all_markers),
-                    rows(&previous_markers) + written_rows
-                );
+                let message = format!("{} rows were committed, but {expected_rows} were expected", rows(&all_markers));
                 if !std::mem::take(&mut may_restart) {
                     return Err(DataError::internal("prepared rows", message));
                 }
@@ -191,38 +204,65 @@ impl DistributedQueryRunner {
         SessionContext::new_with_state(config::session_state(&self.execution, config, now_ns))
     }
 
-    /// Runs the query for the buckets that are not committed yet. Returns the number of rows that were shuffled to the
-    /// writers.
-    async fn write_missing_buckets(
+    /// Plans a job's query after `rewrite`, with more shuffle partitions until the estimated data size needs no more.
+    pub(super) async fn plan_job_query(
         &self,
         (dataset_plan, distributed_query): (&DatasetPlan, &DistributedQuery),
+        options: &PrepareQueryOptions,
+        mode: MemoryMode,
+        rewrite: &(dyn Fn(LogicalPlan) -> Result<LogicalPlan, DataFusionError> + Sync),
+        report: &mut (impl FnMut(QueryProgress) + Send),
+    ) -> Result<(SessionContext, Arc<dyn ExecutionPlan>, QueryTuning), DataError> {
+        let workers = self.wait_for_workers(report).await;
+        let mut tuning = QueryTuning::new(&workers, mode, options.partitions, Some(options.replica_dir.clone()));
+        loop {
+            let context = self.session(dataset_plan, &tuning);
+            let logical = distributed_query.plan(&context, &self.execution, &dataset_plan.dataset).await?;
+            let logical = rewrite(logical).map_err(|e| to_data_error(&e))?;
+            let physical = context.state().create_physical_plan(&logical).await.map_err(|e| to_data_error(&e))?;
+            let required_partitions = partition_count::partitions(&physical, &tuning, &workers).map_err(|e| to_data_error(&e))?;
+            if options.partitions.is_some() || required_partitions <= tuning.partitions {
+                return Ok((context, physical, tuning));
+            }
+            tuning.partitions = required_partitions;
+        }
+    }
+
+    /// Runs the query for the buckets that are not committed yet. Returns the number of rows that were shuffled to the
+    /// writers, if they have a shuffle of their own.
+    async fn write_missing_buckets(
+        &self,
+        query: (&DatasetPlan, &DistributedQuery),
         options: &PrepareQueryOptions,
         (buckets, writer): (&BucketSpec, &ShardWriterOptions),
         committed: &[CommitMarker],
         mode: MemoryMode,
         report: &mut (impl FnMut(QueryProgress) + Send),
-    ) -> Result<u64, DataError> {
-        let workers = self.wait_for_workers(report).await;
-        let mut tuning = QueryTuning::new(&workers, mode, options.partitions, Some(options.replica_dir.clone()));
-        // Replan with more shuffle partitions until the estimated data size needs no more.
-        let (context, physical) = loop {
-            let context = self.session(dataset_plan, &tuning);
-            let logical = distributed_query.plan(&context, &self.execution, &dataset_plan.dataset).await?;
-            let physical = context.state().create_physical_plan(&logical).await.map_err(|e| to_data_error(&e))?;
-            let required_partitions = partition_count::partitions(&physical, &tuning, &workers).map_err(|e| to_data_error(&e))?;
-            if options.partitions.is_some() || required_partitions <= tuning.partitions {
-                break (context, physical);
-            }
-            tuning.partitions = required_partitions;
+    ) -> Result<Option<u64>, DataError> {
+        let append_bucket = |plan: LogicalPlan| match buckets.is_keyed.then(|| OutputKey::find(&plan)) {
+            Some(Some(key)) => key.append_bucket(&plan, buckets.bits),
+            Some(None) => internal_err!("a query has lost the key of its output"),
+            None => Ok(plan),
         };
+        let (context, physical, tuning) = self.plan_job_query(query, options, mode, &append_bucket, report).await?;
         let buckets = BucketSpec { committed: committed.iter().map(|marker| marker.bucket).collect(), ..buckets.clone() };
-        let shuffled = shuffle_buckets(physical, buckets, tuning.partitions).map_err(|e| to_data_error(&e))?;
-        let plan = Arc::new(ShardsExec::new(shuffled, writer.clone()));
+
+        // Writers share their task's memory with the last operator, so a query that is short of memory keeps them apart.
+        let may_reuse_shuffle = buckets.is_keyed && mode == MemoryMode::HashJoins && tuning.partitions <= 1 << buckets.bits;
+        let partitioned = if may_reuse_shuffle { partition_by_bucket(&physical).map_err(|e| to_data_error(&e))? } else { None };
+        let reuses_shuffle = partitioned.is_some();
+        let bucketed = match partitioned {
+            Some(plan) => BucketExec::try_new(plan, buckets).map(|plan| Arc::new(plan) as _),
+            None => shuffle_buckets(physical, buckets, tuning.partitions),
+        };
+        let writer = ShardWriterOptions { repeats_commits: reuses_shuffle, ..writer.clone() };
+        let plan = Arc::new(ShardsExec::new(bucketed.map_err(|e| to_data_error(&e))?, writer));
+
         // Python code may be slow or paid for, so its results are never left to be computed again.
         let replicate_after = if self.requirement.is_some() { Duration::ZERO } else { self.replication.delay };
         let mut query = self.scheduler.submit(QueryKind::Job, context, plan, &self.tracker, replicate_after).await?;
         query.wait(report).await?;
-        query.final_stage_input_rows().await
+        if reuses_shuffle { Ok(None) } else { query.final_stage_input_rows().await.map(Some) }
     }
 
     /// Waits until at least one worker is available, and returns the workers to plan for.
@@ -306,6 +346,7 @@ fn plan_writer(
     dataset: &Dataset,
     query: &DistributedQuery,
     options: &PrepareQueryOptions,
+    is_keyed: bool,
 ) -> Result<(BucketSpec, ShardWriterOptions), DataError> {
     let bits = options.result_bytes.map_or_else(|| dataset_bucket_bits(dataset), |bytes| bucket_bits(bytes, 1));
     let (ordering, bits) = if query.is_ordered {
@@ -320,6 +361,7 @@ fn plan_writer(
         ordering,
         shard_rows: dataset.shard_rows,
         single_task_bucket_bits: None,
+        repeats_commits: false,
         output: None,
     };
     let Some(target) = &options.output else { return Ok((buckets, writer)) };
@@ -327,6 +369,7 @@ fn plan_writer(
     if query.single_task().is_some_and(|task| task.bytes <= MAX_SINGLE_BUCKET_BYTES) {
         buckets.bits = 0;
     }
+    buckets.is_keyed = is_keyed;
     buckets.keeps_float_bits = target.layout.keeps_float_bits;
     buckets.partition_by = target.layout.partition_columns().to_vec();
     buckets.partition_by.retain(|name| dataset.columns.iter().any(|column| column.name == *name));

@@ -45,14 +45,8 @@ impl DistributedQueryRunner {
         let plan = Arc::new(ShardsExec::new(Arc::new(bucketed), writer.clone()));
         let session = self
             .session(dataset_plan, &QueryTuning { partitions: 1, task_bytes, mode: MemoryMode::HashJoins, replica_dir: None });
-        // Hold back the final progress report until the row count has been read from the commit marker.
-        let report_unfinished = |progress: QueryProgress| {
-            if progress.stages_done == 0 {
-                report(progress);
-            }
-        };
         let submission = self.scheduler.submit(QueryKind::Job, session, plan, &self.tracker, self.replication.delay);
-        match submission.await?.wait(report_unfinished).await {
+        match submission.await?.wait(report).await {
             Err(DataError::Memory { message, .. }) => {
                 tracing::info!(
                     reason = message,
@@ -63,9 +57,6 @@ impl DistributedQueryRunner {
             result => result?,
         };
         let markers = CommitMarkerStore::new(&self.execution.stores, &writer.output_dir).read_all().await?;
-        let dataset = self.collect_buckets(input, &writer, &markers).await?;
-        self.tracker.lock().record_single_task_rows(dataset.rows());
-        report(QueryProgress { stages: 1, stages_done: 1, tasks: 1, tasks_done: 1 });
-        Ok(Some(dataset))
+        self.collect_buckets(input, &writer, &markers).await.map(Some)
     }
 }

@@ -162,13 +162,6 @@ impl QueryProgressSnapshot {
         running.map(|stage| u64::from(stage.tasks.saturating_sub(stage.tasks_done))).sum()
     }
 
-    /// Records the rows that a single-task query wrote as shards. Ballista counts only shuffled rows.
-    pub(crate) fn record_single_task_rows(&mut self, rows: u64) {
-        if let [stage] = &mut self.stages[..] {
-            (stage.rows, stage.task_rows) = (rows, TaskMetricSummary::from_values(vec![rows]));
-        }
-    }
-
     /// Marks all unfinished stages as stopped.
     pub(crate) fn stop(&mut self) {
         for stage in self.stages.iter_mut().filter(|stage| stage.state != StageState::Done) {

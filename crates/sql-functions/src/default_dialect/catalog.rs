@@ -45,6 +45,7 @@ const HIDDEN: &[&str] = &[
     "interval_length",
     "interval_product",
     "keep_cast",
+    "key_bucket",
     "normalize_bundle",
     "normalize_floats",
     "null_fields",

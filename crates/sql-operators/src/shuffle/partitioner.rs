@@ -1,13 +1,13 @@
 //! Hash partitioning of batches, for shuffle files and for the exchange within a task.
 //!
 //! Input is buffered until each partition gets a batch of a useful size, and every row is then copied once. A row goes
-//! to the same partition as in DataFusion's `RepartitionExec`.
+//! to the same partition as in DataFusion's `RepartitionExec`, except that [key buckets](super::key_bucket) are dealt in turn.
 
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, UInt64Type};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::create_hashes;
 use datafusion::execution::memory_pool::MemoryLimit;
@@ -16,6 +16,8 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 use futures::TryStreamExt;
 use sheaf_data_formats::columns::gather::{RowPosition, gather_rows};
+
+use super::key_bucket::as_key_bucket;
 
 /// The size in bytes beyond which rows are not collected into one batch.
 pub const MAX_BATCH_BYTES: usize = 2 << 20;
@@ -115,8 +117,16 @@ impl HashPartitioner {
         let keys = self.keys.iter().map(|key| key.evaluate(&batch)?.into_array(batch.num_rows()));
         let keys = keys.collect::<Result<Vec<ArrayRef>>>()?;
         self.hashes.clear();
-        self.hashes.resize(batch.num_rows(), 0);
-        create_hashes(&keys, REPARTITION_RANDOM_STATE.random_state(), &mut self.hashes)?;
+        match (&self.keys[..], &keys[..]) {
+            // Hashing so few values again would give some partitions several times their share.
+            ([key], [buckets]) if as_key_bucket(key).is_some() => {
+                self.hashes.extend(buckets.as_primitive::<UInt64Type>().values())
+            }
+            _ => {
+                self.hashes.resize(batch.num_rows(), 0);
+                create_hashes(&keys, REPARTITION_RANDOM_STATE.random_state(), &mut self.hashes)?;
+            }
+        }
 
         let partitions = self.rows.len() as u64;
         let mask = partitions.is_power_of_two().then_some(partitions - 1);

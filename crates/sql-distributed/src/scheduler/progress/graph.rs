@@ -44,10 +44,10 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, mut metrics: Stag
         match &task.task_status {
             Status::Successful(_) => {
                 finished_partitions += task.global_input_partition_ids.len();
-                rows.push(if writes_shards {
-                    task_input_rows(stage, task) + metrics.exchanged_rows
-                } else {
-                    task_rows(&task.task_status)
+                rows.push(match writes_shards {
+                    true if tasks == 1 => metrics.writer_rows,
+                    true => task_input_rows(stage, task),
+                    false => task_rows(&task.task_status),
                 });
                 durations_ms.push(task.end_exec_time.saturating_sub(task.start_exec_time) as u64);
             }
@@ -70,7 +70,7 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, mut metrics: Stag
         // One task may cover all partitions of its stage.
         tasks_done: if state == StageState::Done { tasks } else { finished_partitions } as u32,
         running_executors,
-        rows: rows.iter().sum(),
+        rows: if writes_shards { metrics.writer_rows } else { rows.iter().sum() },
         busy_ms,
         task_rows: TaskMetricSummary::from_values(rows),
         task_ms: TaskMetricSummary::from_values(durations_ms),
