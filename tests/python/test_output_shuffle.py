@@ -89,7 +89,7 @@ class OutputShuffle(QueryCase):
             f"{JOIN} AND i.name < '8' WHERE e.x + length(i.name) > 500",
             f"{JOIN} WHERE e.x = i.k % 1000",
             f"{JOIN} WHERE e.id = i.k",
-            f"{JOIN} WHERE e.x < 0",
+            f"{JOIN} WHERE e.id < 5",
             "SELECT k, id, name FROM items JOIN events USING (k)",
             "SELECT id FROM events e LEFT JOIN items i ON e.k = i.k WHERE i.k IS NULL",
             "SELECT a.id, b.id AS other FROM events a JOIN events b ON b.tag = a.tag AND a.k = b.k",
