@@ -19,11 +19,12 @@ LOSE_REPLY = "apply the request, and then reset the connection"
 
 
 class UploadBucket(DirectoryBucket):
-    """As in S3, an upload can be completed only once."""
+    """As in S3, an upload can be completed only once, and only if each part but the last has 5 MiB."""
 
     def __init__(self, directory):
         super().__init__(directory)
         self.uploads = {}
+        self.allows_copies = True
 
     def __call__(self, request):
         url = urlsplit(request.path)
@@ -37,16 +38,29 @@ class UploadBucket(DirectoryBucket):
         with self.lock:
             if query["uploadId"] not in self.uploads:
                 return 404, {}, b"<Error><Code>NoSuchUpload</Code></Error>"
+            if "x-amz-copy-source" in request.headers:
+                return self.copy_part(request.headers, self.uploads[query["uploadId"]], query["partNumber"])
             if request.method == "PUT":
                 self.uploads[query["uploadId"]][query["partNumber"]] = request.body
                 return 200, {"etag": '"part"'}, b""
             parts = self.uploads.pop(query["uploadId"])
             if request.method == "DELETE":
                 return 204, {}, b""
-            content = b"".join(parts[number] for number in re.findall(r"<PartNumber>(\d+)", request.body.decode()))
+            parts = [parts[number] for number in re.findall(r"<PartNumber>(\d+)", request.body.decode())]
+            if any(len(part) < 5 << 20 for part in parts[:-1]):
+                return 400, {}, b"<Error><Code>EntityTooSmall</Code></Error>"
+            content = b"".join(parts)
             file = self.directory / unquote(url.path).removeprefix("/lake/")
             self.put(file, Request("PUT", url.path, {}, content))
             return 200, {}, f"<Result><ETag>{compute_etag(file)}</ETag></Result>".encode()
+
+    def copy_part(self, headers, parts, number):
+        if not self.allows_copies:
+            return 403, {}, b"<Error><Code>AccessDenied</Code></Error>"
+        first, last = map(int, headers["x-amz-copy-source-range"].removeprefix("bytes=").split("-"))
+        source = self.directory / unquote(headers["x-amz-copy-source"]).removeprefix("lake/")
+        parts[number] = source.read_bytes()[first : last + 1]
+        return 200, {}, b"<CopyPartResult><ETag>&quot;part&quot;</ETag></CopyPartResult>"
 
     def put(self, file, request):
         status, headers, body = super().put(file, request)

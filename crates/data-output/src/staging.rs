@@ -12,7 +12,7 @@ use sheaf_data_formats::lake::delta::{DeltaLayout, FileDescription};
 use sheaf_data_formats::lake::write_scope::WriteScope;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::json_store::join;
-use sheaf_data_storage::stores::{StagedUpload, StoreRegistry};
+use sheaf_data_storage::stores::{Splices, StagedUpload, StoreRegistry};
 use sheaf_errors::{ExecutionError, record_format};
 
 use crate::target::{OutputTarget, SOLE_ATTEMPT};
@@ -89,11 +89,15 @@ pub async fn stage_upload(
     (staging, prefix): (&str, &str),
     name: &str,
     file: &Path,
+    splices: &Splices,
 ) -> Result<StagedUpload, ExecutionError> {
     let location = replace_prefix(prefix, name);
     let id = stores.start_upload(&location).await?;
     let record = UploadRecord { location, id };
     write_json(stores, &join(staging, &record_name(name, &record.id)), &record).await?;
+    if !splices.is_empty() {
+        return Ok(stores.upload_spliced_file(&record.location, &record.id, file, splices).await?);
+    }
     let reader = tokio::fs::File::open(file).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
     Ok(stores.upload_parts(&record.location, &record.id, reader).await?)
 }

@@ -5,4 +5,5 @@ mod s3_server;
 
 mod confinement;
 mod retries;
+mod spliced;
 mod stores;

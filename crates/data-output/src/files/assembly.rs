@@ -19,10 +19,9 @@ use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use sheaf_data_formats::columns::batches::COLUMN_OVERHEAD;
 use sheaf_data_formats::lake::delta::{FileDescription, NanColumns};
-use sheaf_data_formats::text::text_output::encode_header;
 use sheaf_data_storage::documents::join;
 use sheaf_data_storage::error::DataError;
-use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_data_storage::stores::{Splices, StoreRegistry, StoredRange};
 use sheaf_errors::ExecutionError;
 
 use super::destination::{FileDestination, TemporaryFile, disk_error};
@@ -30,7 +29,7 @@ use super::fragments::EncodedOutput;
 use super::layout::{FileLayout, PartitionValues};
 use super::microseconds::switch_unit;
 use super::partition_buffer::measure_rows;
-use super::piece::{Piece, ROW_GROUP_BYTES, ROW_GROUP_ROWS, encoding_error, row_group_bytes};
+use super::piece::{Piece, ROW_GROUP_BYTES, ROW_GROUP_ROWS, encode_file_header, encoding_error, row_group_bytes};
 use crate::staging::{CONCURRENT_REQUESTS, StagedFile};
 
 /// The target size of a file. A task whose rows turn out larger continues in another file at twice this size.
@@ -49,7 +48,9 @@ struct AssemblyTask {
     partition: PartitionValues,
     /// The index of each piece's fragment, and its bytes there.
     pieces: Vec<(usize, Range<u64>)>,
+    /// The expected size of all pieces, and of the largest one.
     output_bytes: u64,
+    largest_output: u64,
 }
 
 /// Writes the files of an output, in independent tasks.
@@ -67,14 +68,19 @@ impl FileAssembler {
         let mut tasks = Vec::new();
         let mut open_tasks: BTreeMap<&PartitionValues, AssemblyTask> = BTreeMap::new();
         for (index, fragment) in output.fragments.iter().enumerate() {
-            let mut offset = 0;
+            let mut offset = fragment.pieces_start;
             for (partition, length, output_bytes) in &fragment.pieces {
                 let create_task = || AssemblyTask { partition: partition.clone(), ..AssemblyTask::default() };
                 let task = open_tasks.entry(partition).or_insert_with(create_task);
                 task.pieces.push((index, offset..offset + length));
                 task.output_bytes += output_bytes;
+                task.largest_output = task.largest_output.max(*output_bytes);
                 offset += length;
-                if task.output_bytes >= FILE_BYTES && !output.layout.is_single_file {
+            }
+            // Only a whole fragment can be a part of an upload.
+            for (partition, ..) in &fragment.pieces {
+                if open_tasks.get(partition).is_some_and(|task| task.output_bytes >= FILE_BYTES) && !output.layout.is_single_file
+                {
                     tasks.extend(open_tasks.remove(partition));
                 }
             }
@@ -97,22 +103,23 @@ impl FileAssembler {
 
     /// Runs a task, and returns its staged files. The names of a partition's files sort in the order of their rows.
     pub async fn assemble(&self, task: u32, destination: &FileDestination) -> Result<Vec<StagedFile>, ExecutionError> {
-        let AssemblyTask { partition, pieces, .. } = &self.tasks[task as usize];
+        let AssemblyTask { partition, pieces, largest_output, .. } = &self.tasks[task as usize];
         let digits = self.tasks.len().to_string().len().max(5);
         let stem = format!("part-{task:0digits$}");
         let mut writer = FileSequence { destination, layout: &self.layout, partition, stem, open_file: None, files: Vec::new() };
 
-        let longest_piece = pieces.iter().map(|(_, bytes)| bytes.end - bytes.start).fold(1, u64::max);
+        // The stored length of a piece may lack its body.
+        let longest_piece = pieces.iter().map(|(_, bytes)| bytes.end - bytes.start).fold(*largest_output.max(&1), u64::max);
         let concurrency = (ROW_GROUP_BYTES / longest_piece as usize).clamp(1, CONCURRENT_REQUESTS);
-        let reads = futures::stream::iter(pieces.clone()).map(|(fragment, bytes)| self.read_piece(fragment, bytes));
+        let reads = futures::stream::iter(pieces.clone()).map(|(fragment, bytes)| self.read_piece(fragment, bytes, destination));
         let mut reads = reads.buffered(concurrency).boxed();
 
         let mut deferred = DeferredRows::default();
-        while let Some(piece) = reads.try_next().await? {
+        while let Some((piece, spliced_body)) = reads.try_next().await? {
             let widened_columns: &[usize] = if self.needs_nanoseconds { &piece.narrowed_columns } else { &[] };
             if piece.is_encoded && widened_columns.is_empty() {
                 writer.encode(std::mem::take(&mut deferred)).await?;
-                writer.append(piece).await?;
+                writer.append(piece, spliced_body).await?;
                 continue;
             }
             for rows in piece.decode().map_err(encoding_error)? {
@@ -129,10 +136,26 @@ impl FileAssembler {
         Ok(writer.files)
     }
 
-    async fn read_piece(&self, fragment: usize, bytes: Range<u64>) -> Result<Piece, DataError> {
+    /// Returns a piece. If its body can stay in the store, that is returned too, and the piece has zeros in its place.
+    async fn read_piece(
+        &self,
+        fragment: usize,
+        bytes: Range<u64>,
+        destination: &FileDestination,
+    ) -> Result<(Piece, Option<StoredRange>), DataError> {
         let location = &self.fragment_locations[fragment];
         let (stored, _) = self.stores.get_range(location, bytes.clone()).await?;
-        Piece::parse(bytes.start, &stored).ok_or_else(|| DataError::Corrupt { location: location.clone() })
+        let mut piece = Piece::parse(bytes.start, &stored).ok_or_else(|| DataError::Corrupt { location: location.clone() })?;
+        let Some(stored) = piece.stored_body.take() else { return Ok((piece, None)) };
+
+        let body = StoredRange { location: location.clone(), bytes: stored.bytes.clone(), crc32: stored.crc32 };
+        let is_decoded = self.needs_nanoseconds && !piece.narrowed_columns.is_empty();
+        if is_decoded || !destination.can_splice(location) {
+            piece.insert_body(&stored, &self.stores.read_stored_range(&body).await?);
+            return Ok((piece, None));
+        }
+        piece.insert_body(&stored, &vec![0; (body.bytes.end - body.bytes.start) as usize]);
+        Ok((piece, Some(body)))
     }
 }
 
@@ -166,14 +189,14 @@ impl FileSequence<'_> {
             let piece = Piece::encode(&[rows.slice(0, length)], self.layout).map_err(encoding_error)?;
             if length == rows.num_rows() {
                 drop(rows);
-                return self.append(piece).await;
+                return self.append(piece, None).await;
             }
-            self.append(piece).await?;
+            self.append(piece, None).await?;
             rows = rows.slice(length, rows.num_rows() - length);
         }
     }
 
-    async fn append(&mut self, piece: Piece) -> Result<(), ExecutionError> {
+    async fn append(&mut self, piece: Piece, spliced_body: Option<StoredRange>) -> Result<(), ExecutionError> {
         let (path, file) = match &mut self.open_file {
             Some(open_file) => open_file,
             None => {
@@ -182,7 +205,7 @@ impl FileSequence<'_> {
                 self.open_file.insert((path, file))
             }
         };
-        file.append(piece).map_err(|e| disk_error(&path.0, e))?;
+        file.append(piece, spliced_body).map_err(|e| disk_error(&path.0, e))?;
         if file.is_full(self.layout) {
             self.stage_file().await?;
         }
@@ -190,13 +213,13 @@ impl FileSequence<'_> {
     }
 
     async fn stage_file(&mut self) -> Result<(), ExecutionError> {
-        let Some((path, file)) = self.open_file.take() else { return Ok(()) };
-        let rows = file.rows;
+        let Some((path, mut file)) = self.open_file.take() else { return Ok(()) };
+        let (rows, splices) = (file.rows, std::mem::take(&mut file.splices));
         let delta = file.close(self.layout, self.partition).map_err(|e| disk_error(&path.0, e))?;
         // `_` sorts after `.`.
         let suffix = if self.files.is_empty() { String::new() } else { format!("_{:05}", self.files.len()) };
         let name = self.layout.file_path(self.partition, &format!("{}{suffix}", self.stem));
-        let upload = self.destination.stage(path, &name).await?;
+        let upload = self.destination.stage(path, &splices, &name).await?;
         self.files.push(StagedFile { name, rows, delta, upload });
         Ok(())
     }
@@ -208,6 +231,8 @@ struct OpenFile {
     rows: u64,
     bytes: u64,
     nan_columns: NanColumns,
+    header: Vec<u8>,
+    splices: Splices,
 }
 
 enum FormatWriter {
@@ -219,8 +244,9 @@ impl OpenFile {
     /// Creates a file with the schema of its first piece.
     fn create(path: &Path, layout: &FileLayout, first: &Piece) -> Result<Self, ParquetError> {
         let mut file = File::create(path)?;
-        let writer = if let Some(text) = &layout.text {
-            file.write_all(&encode_header(text)?)?;
+        let header = encode_file_header(layout)?;
+        let writer = if layout.text.is_some() {
+            file.write_all(&header)?;
             FormatWriter::Text(file)
         } else {
             let footer = read_footer(first)?;
@@ -234,10 +260,18 @@ impl OpenFile {
             let writer = SerializedFileWriter::new(file, metadata.schema_descr().root_schema_ptr(), Arc::new(properties))?;
             FormatWriter::Parquet(Box::new(writer), Arc::clone(footer.schema()))
         };
-        Ok(Self { writer, rows: 0, bytes: 0, nan_columns: NanColumns::default() })
+        Ok(Self { writer, rows: 0, bytes: 0, nan_columns: NanColumns::default(), header, splices: Splices::default() })
     }
 
-    fn append(&mut self, piece: Piece) -> Result<(), ParquetError> {
+    fn count_written_bytes(&self) -> u64 {
+        match &self.writer {
+            FormatWriter::Text(_) => self.header.len() as u64 + self.bytes,
+            FormatWriter::Parquet(writer, _) => writer.bytes_written() as u64,
+        }
+    }
+
+    fn append(&mut self, piece: Piece, spliced_body: Option<StoredRange>) -> Result<(), ParquetError> {
+        let offset = self.count_written_bytes();
         match &mut self.writer {
             FormatWriter::Text(file) => file.write_all(&piece.content)?,
             FormatWriter::Parquet(writer, _) => copy_row_groups(&piece, writer)?,
@@ -245,6 +279,16 @@ impl OpenFile {
         self.rows += piece.rows as u64;
         self.bytes += piece.content.len() as u64;
         self.nan_columns.merge(piece.nan_columns);
+
+        let Some(body) = spliced_body else { return Ok(()) };
+        if self.count_written_bytes() - offset != body.bytes.end - body.bytes.start {
+            return Err(ParquetError::General("a row group has changed its size".to_owned()));
+        }
+        if offset > 0 && offset == self.header.len() as u64 && body.bytes.start == offset {
+            // The header is too small for a part of its own, so the fragment's copy of it is used.
+            self.splices.push(0, StoredRange { bytes: 0..offset, crc32: crc32fast::hash(&self.header), ..body.clone() });
+        }
+        self.splices.push(offset, body);
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use sheaf_data_storage::documents::join;
 use sheaf_data_storage::durable;
 use sheaf_data_storage::scratch::{ScratchDir, default_temp_dir};
-use sheaf_data_storage::stores::{StagedUpload, StoreRegistry, is_remote};
+use sheaf_data_storage::stores::{Splices, StagedUpload, StoreRegistry, is_remote};
 use sheaf_errors::ExecutionError;
 
 use crate::staged_names::staged_name;
@@ -57,8 +57,18 @@ impl FileDestination {
         TemporaryFile(directory.join(staged_name(stem)).with_extension(format!("{}-{attempt}.tmp", std::process::id())))
     }
 
+    /// Returns whether a file may have [`Splices`] from objects in the store of `source`.
+    pub(super) fn can_splice(&self, source: &str) -> bool {
+        matches!(self, Self::Store { stores, location, .. } if stores.can_copy_parts(source, location))
+    }
+
     /// Atomically stages a complete file under the path `name`. Returns its upload, if that stays pending.
-    pub(super) async fn stage(&self, file: TemporaryFile, name: &str) -> Result<Option<StagedUpload>, ExecutionError> {
+    pub(super) async fn stage(
+        &self,
+        file: TemporaryFile,
+        splices: &Splices,
+        name: &str,
+    ) -> Result<Option<StagedUpload>, ExecutionError> {
         match self {
             Self::Directory(directory) => {
                 if let Some((partition, _)) = name.rsplit_once('/') {
@@ -69,11 +79,14 @@ impl FileDestination {
                 durable::rename_file(&file.0, &target).map_err(|e| disk_error(&target, e))?;
             }
             Self::Store { stores, location, upload_prefix: Some(prefix), .. } => {
-                return stage_upload(stores, (location, prefix), name, &file.0).await.map(Some);
+                return stage_upload(stores, (location, prefix), name, &file.0, splices).await.map(Some);
             }
             Self::Store { stores, location, upload_prefix: None, .. } => {
                 let object = join(location, name);
-                stores.put_file(&object, &file.0).await?;
+                match splices.is_empty() {
+                    true => stores.put_file(&object, &file.0).await?,
+                    false => stores.put_spliced_file(&object, &file.0, splices).await?,
+                }
             }
         }
         Ok(None)

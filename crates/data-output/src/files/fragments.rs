@@ -1,26 +1,26 @@
 //! Fragments: the temporary files to which a task writes the pieces of all its partitions.
 //!
 //! A fragment is named by the hash of its content, so no attempt of a task can change what another one has reported.
+//!
+//! In a store that can copy parts, a fragment starts like a file: with the header, and the bodies of its first pieces.
+//! That range can become a part of the final file's upload.
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::columns::batches::cast_strict;
+use sheaf_data_formats::columns::batches::{COLUMN_OVERHEAD, cast_strict};
 use sheaf_data_formats::lake::delta::DeltaLayout;
 use sheaf_data_storage::documents::join;
 use sheaf_data_storage::error::DataError;
-use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_data_storage::stores::{MIN_PART_BYTES, StoreRegistry};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::layout::{FileLayout, PartitionValues};
 use super::microseconds;
 use super::partition_buffer::{PartitionBuffer, measure_rows};
-use super::piece::{Piece, ROW_GROUP_ROWS, encoding_error, row_group_bytes};
+use super::piece::{Piece, ROW_GROUP_ROWS, encode_file_header, encoding_error, row_group_bytes};
 
-/// The size from which a fragment is stored, and the next one begins.
-const FRAGMENT_BYTES: usize = 8 << 20;
 /// A piece is encoded at once if it has the rows or the bytes of a row group divided by this number.
 const MIN_ROW_GROUP_DIVISOR: usize = 32;
 /// The compression ratio that is assumed for any other piece. It is high, because the assembler can divide a file that
@@ -44,6 +44,9 @@ pub struct FragmentIndex {
     pub rows: u64,
     /// Whether a timestamp could not be converted to microseconds.
     pub(super) needs_nanoseconds: bool,
+    /// The offset of the first piece.
+    #[serde(default)]
+    pub(super) pieces_start: u64,
     /// The partition, the stored length and the expected final size of each piece. There may be a million in an output,
     /// so their fields have no names.
     pub(super) pieces: Vec<(PartitionValues, u64, u64)>,
@@ -72,6 +75,13 @@ impl EncodedOutput {
     }
 }
 
+struct PendingPiece {
+    partition: PartitionValues,
+    piece: Piece,
+    /// The expected size in the final file.
+    output_bytes: u64,
+}
+
 /// Writes the rows of one task as fragments. The same batches always give the same final files.
 pub struct FragmentWriter<'a> {
     stores: &'a StoreRegistry,
@@ -79,9 +89,12 @@ pub struct FragmentWriter<'a> {
     schema: SchemaRef,
     buffer: PartitionBuffer,
     buffer_bytes: usize,
-    /// The index and the content of the fragment that is being written.
-    open_fragment: FragmentIndex,
-    content: Vec<u8>,
+    needs_nanoseconds: bool,
+    /// The last pieces that were enough for a part. They wait, because the remaining ones may not be.
+    full_pieces: Vec<PendingPiece>,
+    /// The pieces after those, and their size by a measure that depends only on the rows.
+    open_pieces: Vec<PendingPiece>,
+    open_bytes: u64,
     fragments: Vec<FragmentIndex>,
 }
 
@@ -94,8 +107,10 @@ impl<'a> FragmentWriter<'a> {
             schema: target.layout.apply_file_types(schema),
             buffer: PartitionBuffer::default(),
             buffer_bytes,
-            open_fragment: FragmentIndex::default(),
-            content: Vec::new(),
+            needs_nanoseconds: false,
+            full_pieces: Vec::new(),
+            open_pieces: Vec::new(),
+            open_bytes: 0,
             fragments: Vec::new(),
         }
     }
@@ -142,13 +157,12 @@ impl<'a> FragmentWriter<'a> {
             for positions in positions.chunks(positions.len().div_ceil(piece_count.max(1))) {
                 let batches = buffer.gather(positions).map_err(encoding_error)?;
                 let (piece, output_bytes) = self.create_piece(batches).map_err(encoding_error)?;
-                let length = piece.store(&mut self.content).map_err(encoding_error)?;
-                self.open_fragment.rows += piece.rows as u64;
-                self.open_fragment.pieces.push((partition.clone(), length, output_bytes as u64));
-                drop(piece);
-
-                if self.content.len() >= FRAGMENT_BYTES {
+                let arrow_bytes = output_bytes * ASSUMED_COMPRESSION + self.schema.fields().len() * COLUMN_OVERHEAD;
+                self.open_bytes += if piece.is_encoded { piece.body.len() } else { arrow_bytes } as u64;
+                self.open_pieces.push(PendingPiece { partition: partition.clone(), piece, output_bytes: output_bytes as u64 });
+                if self.open_bytes >= MIN_PART_BYTES {
                     self.store_fragment().await?;
+                    (self.full_pieces, self.open_bytes) = (std::mem::take(&mut self.open_pieces), 0);
                 }
                 tokio::task::yield_now().await;
             }
@@ -162,7 +176,7 @@ impl<'a> FragmentWriter<'a> {
         if !self.target.layout.narrows_timestamps
             || !batches.iter().all(|rows| microseconds::is_lossless(rows, &narrowed_columns))
         {
-            self.open_fragment.needs_nanoseconds = true;
+            self.needs_nanoseconds = true;
             narrowed_columns.clear();
         }
         if !narrowed_columns.is_empty() {
@@ -183,12 +197,27 @@ impl<'a> FragmentWriter<'a> {
         Ok((piece, bytes))
     }
 
+    /// Stores the full pieces, if there are any.
     async fn store_fragment(&mut self) -> Result<(), DataError> {
-        let content = Bytes::from(std::mem::take(&mut self.content));
-        let name = format!("{:032x}", xxh3_128(&content));
-        let location = join(&self.target.directory, &name);
-        self.stores.put_atomic(&location, content).await?;
-        self.fragments.push(FragmentIndex { name, ..std::mem::take(&mut self.open_fragment) });
+        let mut pieces = std::mem::take(&mut self.full_pieces);
+        let Some(first) = pieces.first() else { return Ok(()) };
+        let run = pieces.iter().take_while(|next| next.piece.is_encoded && next.partition == first.partition).count();
+        let is_part = pieces[..run].iter().map(|pending| pending.piece.body.len() as u64).sum::<u64>() >= MIN_PART_BYTES;
+
+        let mut content = Vec::new();
+        if is_part && self.stores.can_copy_parts(&self.target.directory, &self.target.directory) {
+            content = encode_file_header(&self.target.layout).map_err(encoding_error)?;
+            pieces[..run].iter_mut().for_each(|pending| pending.piece.store_body(&mut content));
+        }
+        let mut index =
+            FragmentIndex { needs_nanoseconds: self.needs_nanoseconds, pieces_start: content.len() as u64, ..Default::default() };
+        for PendingPiece { partition, piece, output_bytes } in pieces {
+            index.rows += piece.rows as u64;
+            index.pieces.push((partition, piece.store(&mut content).map_err(encoding_error)?, output_bytes));
+        }
+        index.name = format!("{:032x}", xxh3_128(&content));
+        self.stores.put_atomic(&join(&self.target.directory, &index.name), content.into()).await?;
+        self.fragments.push(index);
         Ok(())
     }
 
@@ -196,17 +225,15 @@ impl<'a> FragmentWriter<'a> {
     pub async fn finish_empty(mut self) -> Result<Vec<FragmentIndex>, DataError> {
         let rows = RecordBatch::new_empty(SchemaRef::clone(&self.schema));
         let piece = Piece::encode(&[rows], &self.target.layout).map_err(encoding_error)?;
-        let length = piece.store(&mut self.content).map_err(encoding_error)?;
-        self.open_fragment.pieces.push((Vec::new(), length, 0));
+        self.open_pieces.push(PendingPiece { partition: Vec::new(), piece, output_bytes: 0 });
         self.finish().await
     }
 
     /// Stores the remaining rows, and returns the fragments in the order of their rows.
     pub async fn finish(mut self) -> Result<Vec<FragmentIndex>, DataError> {
         self.flush().await?;
-        if !self.content.is_empty() {
-            self.store_fragment().await?;
-        }
+        self.full_pieces.append(&mut self.open_pieces);
+        self.store_fragment().await?;
         Ok(self.fragments)
     }
 }

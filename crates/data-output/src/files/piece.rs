@@ -3,7 +3,10 @@
 //! An encoded piece is a Parquet file with one row group, or lines of text. Compressed lines are a gzip member, and a gzip
 //! file may have any number of those. A stored piece is its content, its metadata as JSON, the length of the content, and
 //! a checksum.
+//!
+//! The *body* of an encoded piece is what a file takes unchanged: the column chunks, or all lines. It may be stored apart.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -24,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_data_formats::columns::batches::BATCH_ROWS;
 use sheaf_data_formats::lake::delta::NanColumns;
 use sheaf_data_formats::text::encoding;
-use sheaf_data_formats::text::text_output::encode_lines;
+use sheaf_data_formats::text::text_output::{encode_header, encode_lines};
 use sheaf_data_storage::checksum::{compute_checksum, unseal};
 use sheaf_data_storage::error::DataError;
 use sheaf_table_spec::ParquetCodec;
@@ -40,6 +43,14 @@ const COLUMN_CHUNK_BYTES: usize = 16 << 10;
 /// The number of rows in a page. The Parquet writer takes values in steps of either this number or its batch size,
 /// depending on the presence of a null bitmap. The two must be equal for the bytes to depend only on the values.
 const PAGE_ROWS: usize = 16_384;
+
+/// The first bytes of a Parquet file.
+const PARQUET_MAGIC: &[u8] = b"PAR1";
+
+/// Returns the bytes of a file before its first body.
+pub(super) fn encode_file_header(layout: &FileLayout) -> Result<Vec<u8>, ArrowError> {
+    layout.text.as_ref().map_or_else(|| Ok(PARQUET_MAGIC.to_vec()), encode_header)
+}
 
 /// Returns the target size of a row group's decoded values.
 pub(super) fn row_group_bytes(schema: &Schema) -> usize {
@@ -88,6 +99,22 @@ pub(super) struct Piece {
     pub(super) narrowed_columns: Vec<usize>,
     /// The columns with NaN, in an encoded piece of a Delta table.
     pub(super) nan_columns: NanColumns,
+    /// The range of the body in the content, when the piece has just been encoded.
+    #[serde(skip)]
+    pub(super) body: Range<usize>,
+    /// The body, if it was taken out of the content.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) stored_body: Option<StoredBody>,
+}
+
+/// A body that is stored apart from its piece, in the same fragment.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredBody {
+    /// Its offset in the content.
+    offset: usize,
+    /// Its range in the fragment.
+    pub(super) bytes: Range<u64>,
+    pub(super) crc32: u32,
 }
 
 impl Piece {
@@ -96,7 +123,8 @@ impl Piece {
         let rows = batches.iter().map(RecordBatch::num_rows).sum();
         let mut piece = Self { rows, is_encoded: true, ..Self::default() };
         if let Some(text) = &layout.text {
-            return Ok(Self { content: encode_lines(text, batches)?.into(), ..piece });
+            let lines = encode_lines(text, batches)?;
+            return Ok(Self { body: 0..lines.len(), content: lines.into(), ..piece });
         }
 
         let compression = match layout.files.codec {
@@ -121,7 +149,7 @@ impl Piece {
         if layout.delta.is_some() {
             batches.iter().for_each(|batch| piece.nan_columns.observe(batch));
         }
-        Ok(Self { content: writer.into_inner()?.into(), ..piece })
+        Ok(Self { body: PARQUET_MAGIC.len()..writer.bytes_written(), content: writer.into_inner()?.into(), ..piece })
     }
 
     /// Keeps rows in Arrow's format.
@@ -141,6 +169,20 @@ impl Piece {
             true => ParquetRecordBatchReader::try_new(self.content.clone(), BATCH_ROWS)?.collect(),
             false => StreamReader::try_new(&self.content[..], None)?.collect(),
         }
+    }
+
+    /// Moves the body to the end of a fragment.
+    pub(super) fn store_body(&mut self, fragment: &mut Vec<u8>) {
+        let (start, body) = (fragment.len() as u64, &self.content[self.body.clone()]);
+        fragment.extend_from_slice(body);
+        let bytes = start..fragment.len() as u64;
+        self.stored_body = Some(StoredBody { offset: self.body.start, bytes, crc32: crc32fast::hash(body) });
+        self.content = [&self.content[..self.body.start], &self.content[self.body.end..]].concat().into();
+    }
+
+    /// Puts a body back into the content.
+    pub(super) fn insert_body(&mut self, stored: &StoredBody, body: &[u8]) {
+        self.content = [&self.content[..stored.offset], body, &self.content[stored.offset..]].concat().into();
     }
 
     /// Appends the piece to a fragment, and returns its length there.

@@ -41,7 +41,9 @@ async fn the_next_writer_removes_the_files_of_dead_jobs_only() {
             let output = job(token).open_attempt(&stores, attempt).await.unwrap();
             let staging = output.staging_directory();
             match output.upload_prefix() {
-                Some(prefix) => drop(stage_upload(&stores, (&staging, &prefix), "part-0.parquet", &rows).await.unwrap()),
+                Some(prefix) => {
+                    drop(stage_upload(&stores, (&staging, &prefix), "part-0.parquet", &rows, &Default::default()).await.unwrap())
+                }
                 None => stores.put_file(&format!("{staging}/{}", staged_name("part-0.parquet")), &rows).await.unwrap(),
             }
             outputs.push(output);

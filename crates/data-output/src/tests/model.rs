@@ -166,7 +166,7 @@ impl CommitWorkload {
                 .as_ref()
                 .map(|layout| layout.describe_file(rows.schema_ref(), &footer, &Default::default(), size, &[]).unwrap());
             let upload = match output.upload_prefix() {
-                Some(prefix) => Some(stage_upload(stores, (&staging, &prefix), &name, file.path()).await?),
+                Some(prefix) => Some(stage_upload(stores, (&staging, &prefix), &name, file.path(), &Default::default()).await?),
                 None => {
                     let name = if is_remote(&staging) { name.clone() } else { staged_name(&name) };
                     stores.put_file(&format!("{staging}/{name}"), file.path()).await.map(|()| None)?

@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::s3_copy::PartCopier;
+
 /// An object store backend, which is selected by the URL scheme of a location.
 pub(super) struct StoreBackend {
     /// The scheme of canonical locations.
@@ -32,12 +34,14 @@ pub(super) struct BucketClient {
     pub(super) objects: Arc<dyn ObjectStore>,
     /// The same client, for multipart uploads that another process completes. A web server has none.
     pub(super) uploads: Option<Arc<dyn MultipartStore>>,
+    /// The copier of parts, if the store has one.
+    pub(super) copier: Option<Arc<PartCopier>>,
 }
 
 impl BucketClient {
     pub(super) fn new(store: impl ObjectStore + MultipartStore) -> Self {
         let store = Arc::new(store);
-        Self { objects: store.clone(), uploads: Some(store) }
+        Self { objects: store.clone(), uploads: Some(store), copier: None }
     }
 }
 

@@ -1,15 +1,16 @@
 //! Amazon S3 and S3-compatible stores: builds the `object_store` client for an `s3://` bucket and selects its
 //! credentials.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::{Certificate, ClientOptions};
+use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use serde::Deserialize;
 
 use super::aws_profile;
 use super::backends::{BucketClient, CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options};
 use super::retry::{RetryingConnector, continuation_config};
+use super::s3_copy::PartCopier;
 use super::unsigned::UnsignedConnector;
 
 pub(super) static BACKEND: StoreBackend = StoreBackend { scheme: "s3", scheme_aliases: &["s3a", "s3n"], is_web: false, open };
@@ -49,8 +50,26 @@ const ROLE_ENV_VARS: [&str; 9] = [
 ];
 
 fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
-    let store = configure_builder(bucket, store_settings.parse_as()?, environment)?.build().map_err(|e| e.to_string())?;
-    Ok(BucketClient::new(store))
+    let builder = configure_builder(bucket, store_settings.parse_as()?, environment)?;
+    let store = builder.clone().build().map_err(|e| e.to_string())?;
+    let read = |key| builder.get_config_value(&key);
+    let service = read(AmazonS3ConfigKey::Endpoint).map(|endpoint| endpoint.replacen(&format!("://{bucket}."), "://", 1));
+    // Cloudflare R2 completes an upload only if its parts have equal sizes.
+    let needs_equal_parts = service.as_ref().is_some_and(|service| service.contains(".r2.cloudflarestorage.com"));
+    if needs_equal_parts || is_truthy(read(AmazonS3ConfigKey::SkipSignature)) {
+        return Ok(BucketClient::new(store));
+    }
+    let allow_http = is_truthy(read(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp)));
+    let copier = PartCopier {
+        store: store.clone(),
+        bucket: bucket.to_owned(),
+        service,
+        region: read(AmazonS3ConfigKey::Region).unwrap_or_default(),
+        connector: RetryingConnector::new(environment)?,
+        options: add_ca_bundle(client_options(allow_http), environment)?,
+        client: OnceLock::new(),
+    };
+    Ok(BucketClient { copier: Some(Arc::new(copier)), ..BucketClient::new(store) })
 }
 
 /// Opens a bucket with a client whose credentials can also sign requests to other AWS services.

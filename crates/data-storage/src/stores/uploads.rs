@@ -27,20 +27,20 @@ pub(super) const UPLOAD_PART_BYTES: usize = 8 << 20;
 /// The size of the reads that copy a file to a local store.
 const FILE_READ_BYTES: usize = 2 << 20;
 /// The number of parts of one upload that are in flight at the same time.
-const MAX_CONCURRENT_PARTS: usize = 4;
+pub(super) const MAX_CONCURRENT_PARTS: usize = 4;
 
 /// A multipart upload that has all of its parts and has not been completed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagedUpload {
     /// The store's ID of the upload. It is empty on Azure.
     pub id: String,
-    parts: Vec<String>,
+    pub(super) parts: Vec<String>,
     /// The size of the object.
     pub bytes: u64,
-    crc32: u32,
+    pub(super) crc32: u32,
 }
 
-fn read_error(source: std::io::Error) -> DataError {
+pub(super) fn read_error(source: std::io::Error) -> DataError {
     DataError::Spill { action: "read rows", source }
 }
 
@@ -88,15 +88,26 @@ impl StoreRegistry {
             return copy.await.map_err(|e| DataError::store("write", location, sandbox::local_store_error(e)));
         }
         let id = self.start_upload(location).await?;
+        let upload = self.upload_parts(location, &id, reader).await;
+        self.end_upload(location, &id, upload).await
+    }
+
+    /// Completes an upload that has got its parts, and aborts it after any failure.
+    pub(super) async fn end_upload(
+        &self,
+        location: &str,
+        id: &str,
+        upload: Result<StagedUpload, DataError>,
+    ) -> Result<(), DataError> {
         let result = async {
-            let upload = self.upload_parts(location, &id, reader).await?;
+            let upload = upload?;
             let Err(error) = self.complete_upload(location, &upload).await else { return Ok(()) };
             // If the reply was lost, the client has repeated the request, and the store no longer knows the upload.
             if self.has_content(location, &upload).await.unwrap_or(false) { Ok(()) } else { Err(error) }
         };
         let result = result.await;
         if result.is_err()
-            && let Err(error) = self.abort_upload(location, &id).await
+            && let Err(error) = self.abort_upload(location, id).await
         {
             tracing::warn!(code = %DiagnosticCode::CleanupFailed, location, %error, "failed to abort a multipart upload; its parts remain in the object store");
         }
@@ -187,7 +198,7 @@ impl StoreRegistry {
     }
 
     /// Checks that a location is allowed, and returns the client for uploads to it.
-    fn resolve_upload(&self, location: &str) -> Result<(Arc<dyn MultipartStore>, Path), DataError> {
+    pub(super) fn resolve_upload(&self, location: &str) -> Result<(Arc<dyn MultipartStore>, Path), DataError> {
         let (_, path) = self.resolve(location)?;
         let client = bucket_root(location).and_then(|root| self.inner.remotes.get(&root)?.client.uploads.clone());
         Ok((client.ok_or_else(|| DataError::denied(location, "this location does not support uploads"))?, path))
