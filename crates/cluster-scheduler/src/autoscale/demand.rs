@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Millis;
 
-/// The assumed CPU time of a job per input row, which is about that of 100 boosted trees in the cost model of
-/// `docs/operations/scaling.md`.
+/// The assumed CPU time of a job per input row, which is about that of 100 boosted trees on 28 features.
 pub const CPU_SECONDS_PER_ROW: f64 = 10e-6;
 
 /// The assumed CPU time per input row of a job that runs Python code, such as a neural network.
