@@ -149,6 +149,11 @@ class Sorts(QueryCase):
         found = pa.concat_tables(map(pq.read_table, sorted(self.folder.glob("out/*.parquet"))))
         self.assertTrue(found["id"].equals(self.query_duckdb(query)["id"]))
 
+    def test_few_groups_are_merged_and_sorted_by_one_task(self):
+        query = "SELECT id % 50 AS k, count(*) FROM readings GROUP BY 1 ORDER BY 1"
+        self.assert_matches_duckdb(query, THREE_WORKERS, is_ordered=True)
+        self.assertEqual([stage["tasks"] for stage in self.analyze(query, THREE_WORKERS)], [3, 1])
+
     def test_other_orders_in_full_tier(self):
         for query in [
             "SELECT id, tag FROM readings ORDER BY tag DESC NULLS LAST, noise > 0.5, -id",
@@ -226,6 +231,10 @@ class TpcH(QueryCase):
         # The other scan computes the subquery.
         [scan] = find_stages(scans, "HashJoinExec|Bloom filter")
         self.assertLess(scan["rows"], self.lines / 10)
+
+    def test_query_9_has_at_most_eight_stages(self):
+        stages = self.run_query(9, f"{THREE_WORKERS} --memory 2GiB --target-partitions 16")
+        self.assertLessEqual(len(stages), 8, [stage["plan"] for stage in stages])
 
     def test_query_9_hashes_no_unfiltered_large_table_in_full_tier(self):
         [stage] = self.run_query(9, f"{ONE_WORKER} --memory 2GiB")

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use ballista_core::execution_plans::{ShuffleWriterExec, SortShuffleWriterExec};
+use ballista_core::execution_plans::{ShuffleReaderExec, ShuffleWriter, ShuffleWriterExec, SortShuffleWriterExec};
 use ballista_core::serde::BallistaPhysicalExtensionCodec;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
@@ -31,11 +31,14 @@ use sheaf_sql_operators::scan::read_files::{ReadFilesExec, ReadFilesSpec};
 use sheaf_sql_operators::scan::row_positions::RowPositionExec;
 use sheaf_sql_operators::scan::row_source::{RowDecoder, from_serializable_scan, to_serializable_scan};
 use sheaf_sql_operators::top_rows::{TopRowsExec, TopRowsSpec};
+use sheaf_sql_operators::window::ranges::{RangeSizes, RangeWindow, RangeWindowExec, WindowContextExec};
 use sheaf_sql_operators::workarounds::require_single_partition::RequireSinglePartitionExec;
 use sheaf_sql_operators::workarounds::reset_equivalence_properties::ResetEquivalencesExec;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::bundles::{BatchLayout, BundleExec};
 
+use crate::scheduler::query_directory::QueryDirectory;
+use crate::shuffle::block_sizes::find_span;
 use crate::summary::{ApplySummaryExec, KeySummary, SummarizeExec, SummaryUse};
 use crate::workarounds::deep_plans::PieceConverter;
 use crate::workarounds::join_barrier::JoinBarrierExec;
@@ -88,6 +91,10 @@ enum EncodedOperator {
     ReadFiles(ReadFilesSpec),
     /// A [`RecursionExec`]. The JSON is followed by the plan of its step.
     Recursion(RecursionSpec),
+    /// A [`WindowContextExec`] with its number of ranges. The JSON is followed by the template of its window.
+    WindowContext(usize),
+    /// A [`RangeWindowExec`], which is followed by the same.
+    RangeWindow(RangeSizes),
 }
 
 /// Separates the JSON line from the payload that follows it.
@@ -100,6 +107,8 @@ pub(super) struct SheafPhysicalCodec {
     /// The context in which stages are decoded for the round-trip check before they are sent. `None` disables the
     /// check.
     roundtrip_context: Option<Arc<TaskContext>>,
+    /// The queries of the scheduler.
+    queries: QueryDirectory,
     /// The subprocesses that run the Python code of decoded plans. The scheduler has none.
     host: Option<Arc<dyn UserCodeHost>>,
     /// The loader of the models that decoded plans call. The scheduler has none.
@@ -112,53 +121,50 @@ impl SheafPhysicalCodec {
         Self { host: execution.user_code.host.clone(), model_loader: execution.models.loader.clone(), ..Self::default() }
     }
 
-    /// Creates a codec that fails to encode a stage if decoding it would produce a different plan.
-    pub(super) fn with_roundtrip_check(session: &SessionContext) -> Self {
-        Self { roundtrip_context: Some(session.task_ctx()), ..Self::default() }
+    /// Creates the codec of the scheduler, which fails to encode a stage if decoding it would produce a different plan.
+    pub(super) fn for_scheduler(session: &SessionContext, queries: QueryDirectory) -> Self {
+        Self { roundtrip_context: Some(session.task_ctx()), queries, ..Self::default() }
     }
 
-    /// Encodes a recursion with its step, which the round-trip check of the stage does not reach.
-    fn encode_recursion(&self, recursion: &RecursionExec, buf: &mut Vec<u8>) -> Result<()> {
-        let mut step: Vec<u8> = Vec::new();
-        PieceConverter::default().execution_plan_to_proto(recursion.step(), self)?.try_encode(&mut step)?;
+    /// Encodes an operator with a plan that is not its input, and that the round-trip check of the stage does not reach.
+    fn encode_with_plan(&self, operator: &EncodedOperator, plan: &Arc<dyn ExecutionPlan>, buf: &mut Vec<u8>) -> Result<()> {
+        let mut encoded: Vec<u8> = Vec::new();
+        PieceConverter::default().execution_plan_to_proto(plan, self)?.try_encode(&mut encoded)?;
         if let Some(context) = &self.roundtrip_context {
-            plan_roundtrip_check::check_roundtrip(recursion.step(), &self.decode_step(&step, context)?)?;
+            plan_roundtrip_check::check_roundtrip(plan, &self.decode_plan(&encoded, context)?)?;
         }
         buf.extend_from_slice(MAGIC_PREFIX);
-        serde_json::to_writer(&mut *buf, &EncodedOperator::Recursion(recursion.spec().clone()))
-            .map_err(|e| DataFusionError::External(Box::new(e)))?;
+        serde_json::to_writer(&mut *buf, operator).map_err(|e| DataFusionError::External(Box::new(e)))?;
         buf.push(PAYLOAD_SEPARATOR);
-        buf.extend(step);
+        buf.extend(encoded);
         Ok(())
     }
 
-    fn decode_step(&self, bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
-        let step = PhysicalPlanNode::try_decode(bytes)?;
-        PieceConverter::default().proto_to_execution_plan(&step, &PhysicalPlanDecodeContext::new(context, self))
+    fn decode_plan(&self, bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
+        let plan = PhysicalPlanNode::try_decode(bytes)?;
+        PieceConverter::default().proto_to_execution_plan(&plan, &PhysicalPlanDecodeContext::new(context, self))
     }
 
-    /// Encodes the root of a stage, after checking that its inputs survive the round trip.
+    /// Encodes the root of a stage. For the stage's first task, it checks that the input survives the round trip.
     fn encode_stage(
         &self,
-        root: Arc<dyn ExecutionPlan>,
+        root: &Arc<dyn ExecutionPlan>,
+        writer: &dyn ShuffleWriter,
         buf: &mut Vec<u8>,
         converter: &dyn PhysicalProtoConverterExtension,
         context: &TaskContext,
     ) -> Result<()> {
         // The converter serializes a deep plan in pieces, to stay within protobuf's nesting limit.
         let piece_converter = PieceConverter::default();
-        let mut inputs = Vec::new();
-        for input in root.children() {
-            let encoded_input = piece_converter.execution_plan_to_proto(input, self)?;
-            plan_roundtrip_check::check_roundtrip(
-                input,
-                &piece_converter.proto_to_execution_plan(&encoded_input, &PhysicalPlanDecodeContext::new(context, self))?,
-            )?;
-            inputs.push(encoded_input);
-        }
+        let input = root.children()[0];
+        let encoded = piece_converter.execution_plan_to_proto(input, self)?;
+        self.queries.find(writer.job_id().as_str())?.check_once(writer.stage_id(), || {
+            let decoded = piece_converter.proto_to_execution_plan(&encoded, &PhysicalPlanDecodeContext::new(context, self))?;
+            plan_roundtrip_check::check_roundtrip(input, &decoded)
+        })?;
         let mut payload = Vec::new();
-        self.inner.try_encode(root, &mut payload, converter)?;
-        buf.extend(piece_converter.stage_payload(payload, inputs));
+        self.inner.try_encode(Arc::clone(root), &mut payload, converter)?;
+        buf.extend(piece_converter.stage_payload(payload, vec![encoded]));
         Ok(())
     }
 }
@@ -174,14 +180,15 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         let Some(node) = buf.strip_prefix(MAGIC_PREFIX) else { return self.inner.try_decode(buf, inputs, ctx, converter) };
         let (line, payload) = node.split_at(node.iter().position(|byte| *byte == PAYLOAD_SEPARATOR).unwrap_or(node.len()));
         let node: EncodedOperator = serde_json::from_slice(line).map_err(|e| DataFusionError::External(Box::new(e)))?;
+        // Skip the separator.
+        let payload = payload.get(1..).unwrap_or_default();
         if let EncodedOperator::RowFormatScan(decoder) = node {
-            // Skip the separator.
-            let scan_node = PhysicalPlanNode::try_decode(&payload[1.min(payload.len())..])?;
+            let scan_node = PhysicalPlanNode::try_decode(payload)?;
             let scan = converter.proto_to_execution_plan(&scan_node, &PhysicalPlanDecodeContext::new(ctx, self))?;
             return from_serializable_scan(scan.as_ref(), decoder);
         }
         if let EncodedOperator::Recursion(spec) = node {
-            let step = self.decode_step(&payload[1.min(payload.len())..], ctx)?;
+            let step = self.decode_plan(payload, ctx)?;
             return Ok(Arc::new(RecursionExec::try_new(inputs.to_vec(), step, spec)?));
         }
         if let EncodedOperator::SequentialUnion = node {
@@ -189,6 +196,10 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         }
         if let (EncodedOperator::ApplySummary(usage), [summary, input]) = (&node, inputs) {
             return Ok(Arc::new(ApplySummaryExec::new(Arc::clone(summary), Arc::clone(input), usage.clone())));
+        }
+        let decode_window = || RangeWindow::from_template(&self.decode_plan(payload, ctx)?);
+        if let (EncodedOperator::WindowContext(ranges), [sample, input]) = (&node, inputs) {
+            return Ok(Arc::new(WindowContextExec::new(Arc::clone(sample), Arc::clone(input), decode_window()?, *ranges)));
         }
         let [input] = inputs else {
             return Err(DataFusionError::Internal(format!(
@@ -210,7 +221,9 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::Summarize(summary) => Arc::new(SummarizeExec::new(input, summary)),
             EncodedOperator::JoinBarrier => Arc::new(JoinBarrierExec::new(input)?),
             EncodedOperator::ResetEquivalences => Arc::new(ResetEquivalencesExec::new(input)?),
+            EncodedOperator::RangeWindow(sizes) => Arc::new(RangeWindowExec::new(input, decode_window()?, Arc::new(sizes))),
             EncodedOperator::RowFormatScan(_)
+            | EncodedOperator::WindowContext(_)
             | EncodedOperator::SequentialUnion
             | EncodedOperator::Recursion(_)
             | EncodedOperator::ApplySummary(_) => {
@@ -254,7 +267,17 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         } else if node.is::<SequentialUnionExec>() {
             EncodedOperator::SequentialUnion
         } else if let Some(recursion) = node.downcast_ref::<RecursionExec>() {
-            return self.encode_recursion(recursion, buf);
+            return self.encode_with_plan(&EncodedOperator::Recursion(recursion.spec().clone()), recursion.step(), buf);
+        } else if let Some(context) = node.downcast_ref::<WindowContextExec>() {
+            return self.encode_with_plan(&EncodedOperator::WindowContext(context.ranges), context.window.template(), buf);
+        } else if let Some(ranges) = node.downcast_ref::<RangeWindowExec>() {
+            let operator = EncodedOperator::RangeWindow(RangeSizes::clone(&ranges.sizes));
+            return self.encode_with_plan(&operator, ranges.window.template(), buf);
+        } else if let Some(reader) = node.downcast_ref::<ShuffleReaderExec>()
+            && let Some(span) = find_span(reader)
+        {
+            let query = self.queries.find(span.partition_id.job_id.as_str())?;
+            return self.inner.try_encode(Arc::new(query.sizes.list_blocks(reader)?), buf, converter);
         } else if let Some((decoder, scan)) = to_serializable_scan(node.as_ref()) {
             buf.extend_from_slice(MAGIC_PREFIX);
             serde_json::to_writer(&mut *buf, &EncodedOperator::RowFormatScan(decoder))
@@ -262,9 +285,10 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             buf.push(PAYLOAD_SEPARATOR);
             return converter.execution_plan_to_proto(&scan, self)?.try_encode(buf);
         } else {
-            let is_stage_root = node.is::<ShuffleWriterExec>() || node.is::<SortShuffleWriterExec>();
-            return match self.roundtrip_context.as_ref().filter(|_| is_stage_root) {
-                Some(context) => run_blocking(|| self.encode_stage(node, buf, converter, context)),
+            let writer = node.downcast_ref::<ShuffleWriterExec>().map(|writer| writer as &dyn ShuffleWriter);
+            let writer = writer.or(node.downcast_ref::<SortShuffleWriterExec>().map(|writer| writer as _));
+            return match self.roundtrip_context.as_ref().zip(writer) {
+                Some((context, writer)) => run_blocking(|| self.encode_stage(&node, writer, buf, converter, context)),
                 None => self.inner.try_encode(node, buf, converter),
             };
         };

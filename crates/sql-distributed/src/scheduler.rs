@@ -5,9 +5,11 @@
 
 mod placement;
 pub(crate) mod progress;
+pub(crate) mod query_directory;
 mod query_ids;
 pub(crate) mod scheduler_auth;
-mod task_attempts;
+pub(crate) mod skipped_stages;
+pub(crate) mod task_attempts;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -55,6 +57,7 @@ use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
 use placement::TaskPlacement;
 use progress::graph::task_rows;
 use progress::{QueryProgressTracker, StageState};
+use query_directory::QueryDirectory;
 use query_ids::QueryIdGenerator;
 use scheduler_auth::{ExcludedExecutors, GuardedScheduler, QueryWorker, QueryWorkerRegistry, RegisteredWorker};
 use task_attempts::TaskAttempts;
@@ -98,6 +101,7 @@ pub struct QueryScheduler {
     pub(super) placement: Arc<TaskPlacement>,
     expected_workers: Arc<AtomicUsize>,
     query_ids: Arc<QueryIdGenerator>,
+    queries: QueryDirectory,
     /// The workers that get no tasks for a while after a worker-local failure.
     excluded: Arc<ExcludedExecutors>,
     signals: broadcast::Sender<QuerySignal>,
@@ -119,6 +123,8 @@ impl QueryScheduler {
         let session_builder: SessionBuilder = Arc::new(move |config| Ok(config::session_state(&session_execution, config, 0)));
         let placement = Arc::new(TaskPlacement::default());
         let query_ids = Arc::new(QueryIdGenerator::new());
+        let queries = QueryDirectory::default();
+        let codec = SheafPhysicalCodec::for_scheduler(&execution.create_session(0), queries.clone());
         let settings = SchedulerConfig {
             scheduling_policy: TaskSchedulingPolicy::PullStaged,
             executor_timeout_seconds: NEVER_SECONDS,
@@ -130,7 +136,7 @@ impl QueryScheduler {
             grpc_server_max_decoding_message_size: MAX_MESSAGE_BYTES as u32,
             grpc_server_max_encoding_message_size: MAX_MESSAGE_BYTES as u32,
             task_max_failures: MAX_TASK_ATTEMPTS,
-            override_physical_codec: Some(Arc::new(SheafPhysicalCodec::with_roundtrip_check(&execution.create_session(0)))),
+            override_physical_codec: Some(Arc::new(codec)),
             override_config_producer: Some(Arc::new(config::base_config)),
             override_session_builder: Some(Arc::clone(&session_builder)),
             job_id_generator: Some(Arc::<QueryIdGenerator>::clone(&query_ids)),
@@ -147,6 +153,7 @@ impl QueryScheduler {
             placement,
             expected_workers: Arc::default(),
             query_ids,
+            queries,
             excluded: Arc::default(),
             signals,
             membership_changes: watch::Sender::new(0),
@@ -313,9 +320,11 @@ impl QueryScheduler {
         let id = JobId::from(self.query_ids.next_id().await);
         let settings = config::query_settings(&config);
         let config = config.with_extension(Arc::new(TaskAttempts::new(tracker.clone())));
-        let config = Arc::new(config.with_extension(Arc::new(ReportedMetrics::default())));
+        let state = self.queries.add(id.as_str());
+        let mut stage_planner = StagePlanner(Arc::clone(&state.sizes));
+        let config = Arc::new(config.with_extension(state).with_extension(Arc::new(ReportedMetrics::default())));
         let graph = run_blocking(|| {
-            let planner: &mut dyn DistributedPlanner = if settings.uncut { &mut UncutPlanner } else { &mut StagePlanner };
+            let planner: &mut dyn DistributedPlanner = if settings.uncut { &mut UncutPlanner } else { &mut stage_planner };
             let (scheduler, session) = (&self.server.scheduler_id, context.session_id());
             let name = if kind == QueryKind::Job { "prepare" } else { "ad hoc" };
             StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)

@@ -7,4 +7,4 @@ pub(crate) mod python_parallelism;
 mod semi_join_reduction;
 pub(crate) mod shuffle_reuse;
 pub(crate) mod size_estimate;
-mod small_broadcasts;
+pub(crate) mod small_broadcasts;

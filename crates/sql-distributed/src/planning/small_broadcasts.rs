@@ -27,6 +27,9 @@ type PlanRef = Arc<dyn ExecutionPlan>;
 const MAX_ROWS: usize = 1 << 17;
 const MAX_BYTES: u64 = 16 << 20;
 const MAX_FILES: usize = 4;
+/// The largest file that every task of a join may read itself, in rows and bytes.
+const MAX_TINY_ROWS: usize = 1 << 16;
+const MAX_TINY_BYTES: u64 = 8 << 20;
 
 /// The rule runs after DataFusion has split the scans.
 #[derive(Debug)]
@@ -65,8 +68,7 @@ fn merge_scan(node: &PlanRef) -> Result<Option<PlanRef>> {
     if node.is::<CoalescePartitionsExec>() || node.is::<FilterExec>() || node.is::<ProjectionExec>() {
         return merge_scan(node.children()[0])?.map(|input| with_inputs(Arc::clone(node), vec![input])).transpose();
     }
-    let scan = node.downcast_ref::<DataSourceExec>().and_then(|scan| scan.data_source().downcast_ref::<FileScanConfig>());
-    let Some(scan) = scan.filter(|scan| scan.file_source().is::<ParquetSource>()) else { return Ok(None) };
+    let Some(scan) = find_parquet_scan(node) else { return Ok(None) };
     let ranges = scan.file_groups.iter().flat_map(FileGroup::iter);
     let first_ranges = ranges.filter(|file| file.range.as_ref().is_none_or(|range| range.start == 0 && range.end > 0));
     let files: Vec<_> = first_ranges.take(MAX_FILES + 1).map(|file| PartitionedFile { range: None, ..file.clone() }).collect();
@@ -79,7 +81,24 @@ fn merge_scan(node: &PlanRef) -> Result<Option<PlanRef>> {
     }))
 }
 
-fn calls_function(node: &PlanRef) -> Result<bool> {
+/// Returns whether a plan only filters and projects one tiny Parquet file, in one partition.
+pub(crate) fn is_tiny_scan(node: &PlanRef) -> Result<bool> {
+    if node.is::<FilterExec>() || node.is::<ProjectionExec>() {
+        return Ok(node.fetch().is_none() && !calls_function(node)? && is_tiny_scan(node.children()[0])?);
+    }
+    let Some(scan) = find_parquet_scan(node) else { return Ok(false) };
+    let has_tiny_file =
+        matches!(&scan.file_groups[..], [group] if group.len() == 1 && group[0].object_meta.size <= MAX_TINY_BYTES);
+    let has_few_rows = scan.statistics().num_rows.get_value().is_some_and(|rows| *rows <= MAX_TINY_ROWS);
+    Ok(has_tiny_file && has_few_rows && node.fetch().is_none() && !calls_function(node)?)
+}
+
+fn find_parquet_scan(node: &PlanRef) -> Option<&FileScanConfig> {
+    let scan = node.downcast_ref::<DataSourceExec>()?.data_source().downcast_ref::<FileScanConfig>()?;
+    scan.file_source().is::<ParquetSource>().then_some(scan)
+}
+
+pub(crate) fn calls_function(node: &PlanRef) -> Result<bool> {
     let mut is_found = false;
     node.apply_expressions(&mut |expression| {
         is_found |= expression.exists(|part| Ok(part.is::<ScalarFunctionExpr>()))?;

@@ -40,6 +40,8 @@ pub struct StageMetrics {
     pub plan: String,
     /// The rows that reached the shard writer.
     pub writer_rows: u64,
+    /// The same for each task that had any, by its ID.
+    pub(crate) task_writer_rows: BTreeMap<usize, u64>,
 }
 
 impl StageMetrics {
@@ -82,7 +84,7 @@ impl StageMetrics {
     }
 
     /// Adds the metrics that a task has reported.
-    fn add_report(&mut self, report: Vec<OperatorMetricsSet>) {
+    fn add_report(&mut self, task: usize, report: Vec<OperatorMetricsSet>) {
         let mut values = [0; COUNTER_NAMES.len()];
         for metric in report.into_iter().flat_map(|set| set.metrics) {
             let Some(Metric::Count(counter)) = metric.metric else { continue };
@@ -90,6 +92,7 @@ impl StageMetrics {
                 values[index] = counter.value;
             } else if counter.name == WRITER_ROWS {
                 self.writer_rows += counter.value;
+                self.task_writer_rows.extend((counter.value > 0).then_some((task, counter.value)));
             } else if let Some(plan) = counter.name.strip_prefix(PLAN_PREFIX).filter(|_| self.plan.is_empty()) {
                 self.plan = plan.trim_end().to_owned();
             }
@@ -113,7 +116,8 @@ impl ReportedMetrics {
     pub(crate) fn take_from(&self, status: &mut TaskStatus) {
         let report = std::mem::take(&mut status.metrics);
         if matches!(status.status, Some(Status::Successful(_))) {
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(status.stage_id as usize).or_default().add_report(report);
+            let mut stages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            stages.entry(status.stage_id as usize).or_default().add_report(status.task_id as usize, report);
         }
     }
 

@@ -22,6 +22,7 @@ use datafusion::common::{DataFusionError, Result};
 use sheaf_cluster_scheduler::{WorkerCapabilities, WorkerRequirement};
 
 use crate::protocol::spare_slots::LONG_TASK_TIME;
+use crate::scheduler::skipped_stages::complete_skipped_stages;
 use crate::scheduler::task_attempts::{TaskAttempts, placeholder_metadata};
 
 /// The capabilities of the workers by executor ID, as a task distribution policy.
@@ -57,6 +58,10 @@ impl DistributionPolicy for TaskPlacement {
         budgets: Vec<&mut AvailableVcores>,
         running_jobs: Arc<HashMap<JobId, JobInfoCache>>,
     ) -> Result<Vec<BoundTask>> {
+        for query in running_jobs.values() {
+            let skipped = complete_skipped_stages(&mut *query.execution_graph.write().await);
+            skipped.map_err(|error| DataFusionError::External(Box::new(error)))?;
+        }
         let mut tasks = Vec::new();
         for budget in budgets {
             if budget.vcores == 0 || running_jobs.is_empty() {

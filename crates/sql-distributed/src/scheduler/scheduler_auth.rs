@@ -29,6 +29,7 @@ use crate::protocol::idle_polling::IDLE_HEADER;
 use crate::protocol::stage_metrics::ReportedMetrics;
 use crate::protocol::task_failure::{FailureCause, TaskFailure, parse_reported_error};
 use crate::scheduler::placement::{TaskPlacement, find_requirement};
+use crate::scheduler::query_directory::record_block_sizes;
 use crate::scheduler::task_attempts::{TaskAttempts, describe_worker};
 use crate::scheduler_handle::SchedulerHandle;
 
@@ -75,7 +76,7 @@ pub(crate) struct GuardedScheduler {
 }
 
 impl GuardedScheduler {
-    /// Drops the reports of tasks whose speculative twins count instead, and records the metrics of the others.
+    /// Drops the reports of tasks whose speculative twins count instead, and records the metrics and sizes of the others.
     async fn admit_reports(&self, reports: Vec<TaskStatus>) -> Vec<TaskStatus> {
         let mut admitted = Vec::new();
         for mut report in reports {
@@ -86,6 +87,7 @@ impl GuardedScheduler {
                     continue;
                 }
                 graph.session_config().get_extension::<ReportedMetrics>().unwrap_or_default().take_from(&mut report);
+                record_block_sizes(&graph, &mut report);
             }
             admitted.push(report);
         }

@@ -1,5 +1,6 @@
 //! Shuffle data of distributed queries: partitioning, writing, serving, fetching, replication and cleanup.
 
+pub(crate) mod block_sizes;
 pub(crate) mod cleanup;
 pub(crate) mod fetch;
 pub(crate) mod file;

@@ -16,13 +16,15 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
 use sheaf_errors::DiagnosticCode;
 use sheaf_sql_core::traversal::TreeTraversal;
-use sheaf_sql_core::unary::single_child;
 
 use super::operators::PlanRef;
+use crate::shuffle::block_sizes::BlockSizes;
 
-/// A rewrite of a stage. The stage must also be correct without it.
+type Rewrite = dyn Fn(PlanRef, &[PlanRef]) -> Result<PlanRef> + Send + Sync;
+
+/// A rewrite of a stage, which also gets the stage's alternatives. The stage must be correct without it.
 #[derive(Clone)]
-pub(super) struct Adaptation(pub(super) Arc<dyn Fn(PlanRef) -> Result<PlanRef> + Send + Sync>);
+pub(super) struct Adaptation(pub(super) Arc<Rewrite>);
 
 impl fmt::Debug for Adaptation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -31,12 +33,16 @@ impl fmt::Debug for Adaptation {
 }
 
 /// Rewrites a stage now if it waits for no input, and otherwise returns the placeholder that does so later.
-pub(super) fn adapt_when_resolved(plan: PlanRef, adaptation: &Adaptation) -> Result<PlanRef> {
-    if plan.exists(|node| Ok(node.is::<UnresolvedShuffleExec>()))? {
-        return Ok(Arc::new(AdaptiveStageExec { input: plan, adaptation: adaptation.clone() }));
+///
+/// `plans` are the stage's plan, followed by its alternatives.
+pub(super) fn adapt_when_resolved(plans: Vec<PlanRef>, adaptation: &Adaptation, sizes: &Arc<BlockSizes>) -> Result<PlanRef> {
+    if plans[0].exists(|node| Ok(node.is::<UnresolvedShuffleExec>()))? {
+        return Ok(Arc::new(AdaptiveStageExec { plans, adaptation: adaptation.clone(), sizes: Arc::clone(sizes) }));
     }
+    let mut plans = plans.into_iter().map(|plan| sizes.resolve(plan)).collect::<Result<Vec<_>>>()?;
+    let plan = plans.remove(0);
     // Ballista would only log an error, and leave the query waiting forever.
-    Ok((adaptation.0)(Arc::clone(&plan)).unwrap_or_else(|error| {
+    Ok((adaptation.0)(Arc::clone(&plan), &plans).unwrap_or_else(|error| {
         tracing::warn!(code = %DiagnosticCode::QueryControlFailed, %error, "failed to adapt a stage to its inputs; it runs as planned");
         plan
     }))
@@ -72,8 +78,9 @@ pub(super) fn regroup(reader: &ShuffleReaderExec, partitions: Vec<Vec<PartitionL
 
 #[derive(Debug)]
 struct AdaptiveStageExec {
-    input: PlanRef,
+    plans: Vec<PlanRef>,
     adaptation: Adaptation,
+    sizes: Arc<BlockSizes>,
 }
 
 impl DisplayAs for AdaptiveStageExec {
@@ -88,11 +95,11 @@ impl ExecutionPlan for AdaptiveStageExec {
     }
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
+        self.plans[0].properties()
     }
 
     fn children(&self) -> Vec<&PlanRef> {
-        vec![&self.input]
+        self.plans.iter().collect()
     }
 
     fn apply_expressions(
@@ -103,7 +110,7 @@ impl ExecutionPlan for AdaptiveStageExec {
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<PlanRef>) -> Result<PlanRef> {
-        adapt_when_resolved(single_child(children)?, &self.adaptation)
+        adapt_when_resolved(children, &self.adaptation, &self.sizes)
     }
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

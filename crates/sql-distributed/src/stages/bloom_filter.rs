@@ -5,17 +5,20 @@
 
 use std::sync::Arc;
 
+use ballista_core::execution_plans::UnresolvedShuffleExec;
 use datafusion::common::{JoinType, Result};
 use datafusion::physical_expr::PhysicalExprRef;
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
+use sheaf_sql_core::traversal::TreeTraversal;
 
 use super::adaptive::{find_reader, measure};
 use super::graph::{StageGraph, StageOutput};
 use super::operators::{PlanRef, project};
 use crate::planning::size_estimate::{estimate_rows, is_filtered};
+use crate::shuffle::block_sizes::count_blocks;
 use crate::summary::{ApplySummaryExec, KeySummary, SummarizeExec, SummaryUse};
 
 /// The smallest target, in estimated rows, that is worth an additional stage.
@@ -71,14 +74,15 @@ impl PlannedFilter {
 
     pub(super) fn add_to(self, graph: &mut StageGraph, build_bytes: usize) -> Result<()> {
         // Another reader needs all rows. With one reader, the source also cannot depend on the target.
-        if graph.stages[self.target].is_reused {
+        let (source, target) = (&graph.stages[self.source], &graph.stages[self.target]);
+        if target.is_reused || shares_only_filter(&source.plan, &target.plan)? {
             return Ok(());
         }
         let max_keys = (self.target_rows / 2).min(build_bytes / size_of::<u64>()).min(MAX_KEYS);
         let keys = project(graph.broadcast(self.source), 0, &self.source_keys)?;
         let filter =
             graph.add(Arc::new(SummarizeExec::new(keys, KeySummary::BloomFilter { keys: max_keys })), StageOutput::Gathered)?;
-        graph.stages[filter].adapt(move |plan| size_filter(&plan, max_keys));
+        graph.stages[filter].adapt(move |plan, _| size_filter(&plan, max_keys));
 
         let rows = &graph.stages[self.target].plan;
         let keyed = project(Arc::clone(rows), rows.schema().fields().len(), &self.target_keys)?;
@@ -89,11 +93,26 @@ impl PlannedFilter {
     }
 }
 
+/// Returns whether the source is filtered only by the keys of a broadcast with which the target is joined too.
+fn shares_only_filter(source: &PlanRef, target: &PlanRef) -> Result<bool> {
+    let find_stage = |node: &PlanRef| node.downcast_ref::<UnresolvedShuffleExec>().map(|reader| reader.stage_id);
+    let reduction = source.downcast_ref::<HashJoinExec>().filter(|join| *join.join_type() == JoinType::RightSemi);
+    let Some(keys) = reduction.filter(|join| !is_filtered(join.right())).and_then(|join| find_stage(join.left())) else {
+        return Ok(false);
+    };
+    target.exists(|node| {
+        let join =
+            node.downcast_ref::<HashJoinExec>().filter(|join| matches!(join.join_type(), JoinType::Inner | JoinType::RightSemi));
+        Ok(join.is_some_and(|join| find_stage(join.left()) == Some(keys)))
+    })
+}
+
 /// Sizes the filter for the measured source, or builds none if the source is too large.
 fn size_filter(plan: &PlanRef, max_keys: usize) -> Result<PlanRef> {
     let blocks = &find_reader(plan)?.partition[0];
     let size = measure(blocks)?;
-    if size.rows > max_keys || size.bytes > MAX_SOURCE_BYTES || blocks.len() > MAX_SOURCE_BLOCKS {
+    if size.rows > max_keys || size.bytes > MAX_SOURCE_BYTES || blocks.iter().map(count_blocks).sum::<usize>() > MAX_SOURCE_BLOCKS
+    {
         return Ok(Arc::new(EmptyExec::new(plan.schema())));
     }
     Ok(Arc::new(SummarizeExec::new(Arc::clone(plan.children()[0]), KeySummary::BloomFilter { keys: size.rows })))

@@ -11,11 +11,10 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::{LexOrdering, PhysicalExprRef, PhysicalSortExpr};
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
-use datafusion::physical_plan::sorts::sort::SortExec;
 use sheaf_sql_core::traversal::TreeTraversal;
 
 use super::adaptive::measure;
-use super::operators::PlanRef;
+use super::operators::{PlanRef, sort_partitions};
 use crate::planning::joins::{hash_table_bytes, to_sort_merge_join};
 use crate::workarounds::join_barrier::JoinBarrierExec;
 
@@ -65,7 +64,7 @@ fn choose_build_side(join: &HashJoinExec, readers: [&ShuffleReaderExec; 2], buil
 
 fn sort(input: &PlanRef, keys: Vec<PhysicalExprRef>) -> PlanRef {
     match LexOrdering::new(keys.into_iter().map(|key| PhysicalSortExpr::new(key, SortOptions::default()))) {
-        Some(order) => Arc::new(SortExec::new(order, Arc::clone(input)).with_preserve_partitioning(true)),
+        Some(order) => sort_partitions(Arc::clone(input), order),
         None => Arc::clone(input),
     }
 }

@@ -18,11 +18,12 @@ use sheaf_sql_core::traversal::TreeTraversal;
 use super::adaptive::{Adaptation, adapt_when_resolved};
 use super::operators::{PlanRef, count_partitions};
 use crate::codec::SheafPhysicalCodec;
+use crate::shuffle::block_sizes::BlockSizes;
 use crate::workarounds::deep_plans::PieceConverter;
 use crate::workarounds::plan_roundtrip_check::check_roundtrip;
 
 /// The way in which the rows of a stage are read.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) enum StageOutput {
     /// By the hash of their keys.
     Shuffled(Partitioning),
@@ -30,6 +31,8 @@ pub(super) enum StageOutput {
     Gathered,
     /// Each reader takes one partition as it is.
     Partitions,
+    /// As the input of [ranges](super::range_sort), in any partitions.
+    Unsorted,
     /// As the query's result, one partition after another.
     Result,
 }
@@ -40,15 +43,17 @@ pub(super) struct Stage {
     /// The most partitions that the adapted plan has. A reader would miss the rows of any further one.
     pub(super) max_partitions: usize,
     pub(super) is_reused: bool,
-    adaptation: Option<Adaptation>,
+    /// Further plans whose inputs the stage waits for, and which its rewrite may use.
+    pub(super) alternatives: Vec<PlanRef>,
+    adaptation: Adaptation,
     /// The serialized plan, or nothing until it is needed. Serializing a scan of many files is not free.
     encoded: Vec<u8>,
 }
 
 impl Stage {
     /// Sets the rewrite that is applied to the plan when its inputs have finished.
-    pub(super) fn adapt(&mut self, rewrite: impl Fn(PlanRef) -> Result<PlanRef> + Send + Sync + 'static) {
-        self.adaptation = Some(Adaptation(Arc::new(rewrite)));
+    pub(super) fn adapt(&mut self, rewrite: impl Fn(PlanRef, &[PlanRef]) -> Result<PlanRef> + Send + Sync + 'static) {
+        self.adaptation = Adaptation(Arc::new(rewrite));
     }
 
     fn encode(&mut self) -> Result<&[u8]> {
@@ -63,22 +68,25 @@ impl Stage {
         match &self.output {
             StageOutput::Shuffled(partitioning) => partitioning.clone(),
             StageOutput::Partitions => self.plan.output_partitioning().clone(),
-            StageOutput::Gathered | StageOutput::Result => Partitioning::UnknownPartitioning(self.max_partitions),
+            StageOutput::Gathered | StageOutput::Unsorted | StageOutput::Result => {
+                Partitioning::UnknownPartitioning(self.max_partitions)
+            }
         }
     }
 }
 
 /// The stages of a query. Until the writers are created, readers refer to a stage by its index.
-#[derive(Default)]
 pub(super) struct StageGraph {
     pub(super) stages: Vec<Stage>,
+    pub(super) sizes: Arc<BlockSizes>,
 }
 
 impl StageGraph {
     /// Adds a stage unless an identical one exists, and returns its index.
     pub(super) fn add(&mut self, plan: PlanRef, output: StageOutput) -> Result<usize> {
         let max_partitions = count_partitions(&plan);
-        let mut stage = Stage { plan, output, max_partitions, is_reused: false, adaptation: None, encoded: Vec::new() };
+        let (alternatives, adaptation) = (Vec::new(), Adaptation(Arc::new(|plan, _| Ok(plan))));
+        let mut stage = Stage { plan, output, max_partitions, is_reused: false, alternatives, adaptation, encoded: Vec::new() };
         for (index, earlier) in self.stages.iter_mut().enumerate() {
             // Workers run the serialized plan, so equal bytes give equal rows.
             if earlier.output == stage.output
@@ -113,11 +121,9 @@ impl StageGraph {
         self.assign_id(last, &mut HashMap::new(), &mut ordered)?;
 
         let mut writers: Vec<Arc<dyn ShuffleWriter>> = Vec::new();
-        for (id, (index, mut plan)) in (1..).zip(ordered) {
+        for (id, (index, plans)) in (1..).zip(ordered) {
             let stage = &self.stages[index];
-            if let Some(adaptation) = &stage.adaptation {
-                plan = adapt_when_resolved(plan, adaptation)?;
-            }
+            let plan = adapt_when_resolved(plans, &stage.adaptation, &self.sizes)?;
             let work_dir = String::new();
             if let StageOutput::Shuffled(partitioning) = &stage.output {
                 let writer = SortShuffleWriterExec::try_new(
@@ -137,18 +143,28 @@ impl StageGraph {
     }
 
     /// Appends a stage to `ordered` after its inputs, with their IDs in its readers, and returns its own ID.
-    fn assign_id(&self, index: usize, ids: &mut HashMap<usize, usize>, ordered: &mut Vec<(usize, PlanRef)>) -> Result<usize> {
+    fn assign_id(
+        &self,
+        index: usize,
+        ids: &mut HashMap<usize, usize>,
+        ordered: &mut Vec<(usize, Vec<PlanRef>)>,
+    ) -> Result<usize> {
         if let Some(id) = ids.get(&index) {
             return Ok(*id);
         }
-        let plan = Arc::clone(&self.stages[index].plan).transform_up(|node| {
-            let Some(mut reader) = node.downcast_ref::<UnresolvedShuffleExec>().cloned() else {
-                return Ok(Transformed::no(node));
-            };
-            reader.stage_id = self.assign_id(reader.stage_id, ids, ordered)?;
-            Ok(Transformed::yes(Arc::new(reader) as PlanRef))
-        })?;
-        ordered.push((index, plan.data));
+        let stage = &self.stages[index];
+        let mut plans = Vec::new();
+        for plan in std::iter::once(&stage.plan).chain(&stage.alternatives) {
+            let numbered = Arc::clone(plan).transform_up(|node| {
+                let Some(mut reader) = node.downcast_ref::<UnresolvedShuffleExec>().cloned() else {
+                    return Ok(Transformed::no(node));
+                };
+                reader.stage_id = self.assign_id(reader.stage_id, ids, ordered)?;
+                Ok(Transformed::yes(Arc::new(reader) as PlanRef))
+            });
+            plans.push(numbered?.data);
+        }
+        ordered.push((index, plans));
         ids.insert(index, ordered.len());
         Ok(ordered.len())
     }

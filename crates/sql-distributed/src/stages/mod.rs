@@ -5,16 +5,19 @@
 //!
 //! * `graph` collects the stages, and runs identical ones once.
 //! * `adaptive` rewrites a stage when its inputs have finished.
-//! * `bloom_filter`, `skew`, `build_side`, `range_sort` and `ranking` are those rewrites.
+//! * `bloom_filter`, `skew`, `build_side`, `small_steps` and `range_sort` are those rewrites. The last also serves
+//!   `range_windows` and `quantiles`.
 
 mod adaptive;
 mod bloom_filter;
 mod build_side;
 mod graph;
 mod operators;
+mod quantiles;
 mod range_sort;
-mod ranking;
+mod range_windows;
 mod skew;
+mod small_steps;
 pub(crate) mod uncut;
 
 use std::sync::Arc;
@@ -39,12 +42,19 @@ use sheaf_sql_operators::workarounds::distribution_requirements::is_global_aggre
 
 use self::bloom_filter::PlannedFilter;
 use self::graph::{StageGraph, StageOutput};
-use self::operators::{PlanRef, count_partitions};
-use self::range_sort::GlobalSort;
+use self::operators::{PlanRef, count_partitions, ignores_order};
+use self::quantiles::GlobalQuantile;
+use self::range_sort::RangeSort;
 use crate::planning::joins::is_probe_driven;
+use crate::planning::small_broadcasts::is_tiny_scan;
+use crate::shuffle::block_sizes::BlockSizes;
 
-/// Splits a plan into stages.
-pub(crate) struct StagePlanner;
+/// The most tasks that each read a tiny table themselves. For more, a stage of its own takes fewer requests and less time.
+const MAX_TINY_SCANS: usize = 32;
+
+/// Splits a plan into stages, which find the sizes of their inputs in the given object.
+#[derive(Default)]
+pub(crate) struct StagePlanner(pub(crate) Arc<BlockSizes>);
 
 impl DistributedPlanner for StagePlanner {
     fn plan_query_stages<'a>(
@@ -55,7 +65,8 @@ impl DistributedPlanner for StagePlanner {
     ) -> ballista_core::error::Result<Vec<Arc<dyn ShuffleWriter>>> {
         let build_bytes = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
         let partitions = config.execution.target_partitions;
-        let mut cutter = PlanCutter { graph: StageGraph::default(), filters: Vec::new(), partitions, build_bytes };
+        let graph = StageGraph { stages: Vec::new(), sizes: Arc::clone(&self.0) };
+        let mut cutter = PlanCutter { graph, filters: Vec::new(), partitions, build_bytes };
         let last_stage = cutter.add_stage(&plan, StageOutput::Result)?;
 
         for filter in cutter.filters {
@@ -76,25 +87,25 @@ struct PlanCutter {
 impl PlanCutter {
     /// Adds the stages that compute `plan`, and returns the last one.
     fn add_stage(&mut self, plan: &PlanRef, output: StageOutput) -> Result<usize> {
-        let may_change_partitions = matches!(output, StageOutput::Shuffled(_) | StageOutput::Result);
-        if may_change_partitions
-            && self.partitions > 1
-            && let Some(sort) = GlobalSort::find(plan)?
-        {
-            let unsorted = self.add_stage(&sort.input, StageOutput::Partitions)?;
-            return sort.add_to(&mut self.graph, unsorted, self.partitions, output);
+        let may_change_partitions = !matches!(output, StageOutput::Partitions | StageOutput::Unsorted);
+        if may_change_partitions && let Some(sort) = RangeSort::find(plan, self.partitions)? {
+            let first = self.add_stage(&sort.input, sort.input_output.clone())?;
+            return sort.add_to(&mut self.graph, first, self.partitions, output);
         }
 
         let plan = self.cut(plan)?;
-        let may_split = output != StageOutput::Partitions && skew::can_split(&plan);
+        let may_split = may_change_partitions && skew::can_split(&plan);
         let index = self.graph.add(plan, output)?;
         let stage = &mut self.graph.stages[index];
         if may_split {
             stage.max_partitions = skew::MAX_GROWTH * count_partitions(&stage.plan);
         }
-        let build_bytes = self.build_bytes;
-        stage.adapt(move |plan| {
-            let plan = if may_split { skew::split_hot_partitions(plan)? } else { plan };
+        let (build_bytes, sizes) = (self.build_bytes, Arc::clone(&self.graph.sizes));
+        stage.adapt(move |plan, _| {
+            if may_change_partitions && small_steps::is_small(&plan)? {
+                return small_steps::gather(&plan);
+            }
+            let plan = if may_split { skew::split_hot_partitions(plan, &sizes)? } else { plan };
             build_side::choose_build_sides(plan, build_bytes)
         });
         Ok(index)
@@ -129,6 +140,12 @@ impl PlanCutter {
                 let stage = self.add_stage(&input, StageOutput::Gathered)?;
                 return Ok(Transformed::yes(self.graph.read(stage)));
             }
+            // The rest of this stage is one task, so ranges need a stage of their own.
+            let may_be_unordered = ignores_order(node) || GlobalQuantile::find(&input)?.is_some();
+            if may_be_unordered && count_partitions(&input) == 1 && RangeSort::find(&input, self.partitions)?.is_some() {
+                let stage = self.add_stage(&input, StageOutput::Gathered)?;
+                return Ok(Transformed::yes(Arc::new(CoalescePartitionsExec::new(self.graph.read(stage))) as PlanRef));
+            }
             let input = self.cut(&input)?;
             if node.is::<UnionExec>() && !can_run_in_union(&input)? {
                 let stage = self.graph.add(input, StageOutput::Partitions)?;
@@ -141,12 +158,18 @@ impl PlanCutter {
 
     fn cut_broadcast_join(&mut self, join: &HashJoinExec) -> Result<Vec<PlanRef>> {
         let gather = join.left().downcast_ref::<CoalescePartitionsExec>().filter(|_| join.left().fetch().is_none());
-        let build = self.add_stage(gather.map_or(join.left(), CoalescePartitionsExec::input), StageOutput::Gathered)?;
+        let build = gather.map_or(join.left(), CoalescePartitionsExec::input);
+        let build = if count_partitions(join.right()) <= MAX_TINY_SCANS && is_tiny_scan(build)? {
+            Arc::clone(build)
+        } else {
+            let stage = self.add_stage(build, StageOutput::Gathered)?;
+            self.graph.broadcast(stage)
+        };
         let probe = self.cut(join.right())?;
         if !is_probe_driven(join) && count_partitions(&probe) > 1 {
             return internal_err!("the build side of a {} join cannot be broadcast", join.join_type());
         }
-        Ok(vec![self.graph.broadcast(build), probe])
+        Ok(vec![build, probe])
     }
 
     fn cut_partitioned_join(&mut self, join: &HashJoinExec) -> Result<Vec<PlanRef>> {
@@ -171,6 +194,6 @@ fn can_run_in_union(branch: &PlanRef) -> Result<bool> {
     if branch.is::<UnresolvedShuffleExec>() {
         return Ok(true);
     }
-    let reads_stage = branch.exists(|node| Ok(node.is::<UnresolvedShuffleExec>()))?;
-    Ok(!reads_stage && restrict_plan_to_partitions(Arc::clone(branch), &[]).is_ok_and(|rest| count_partitions(&rest) == 0))
+    let only_scans = !branch.exists(|node| Ok(node.is::<UnresolvedShuffleExec>() || node.is::<HashJoinExec>()))?;
+    Ok(only_scans && restrict_plan_to_partitions(Arc::clone(branch), &[]).is_ok_and(|rest| count_partitions(&rest) == 0))
 }

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use datafusion::common::{Result, internal_err};
-use datafusion::physical_expr::PhysicalExprRef;
 use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::{LexOrdering, PhysicalExprRef};
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
-use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, InputOrderMode};
 use sheaf_data_shards::buckets::bucket::BucketExec;
 use sheaf_sql_core::plan_rewriting::with_inputs;
 use sheaf_sql_operators::python::GroupKeyExec;
@@ -42,12 +44,37 @@ pub(super) fn skip_row_wise(mut node: &PlanRef) -> &PlanRef {
     node
 }
 
-/// Replaces the highest operator that is not row-wise.
-pub(super) fn replace_below_row_wise(plan: &PlanRef, replacement: PlanRef) -> Result<PlanRef> {
-    if !is_row_wise(plan) {
+/// Returns whether an operator is an aggregation or a sort that does not rely on the order of its input.
+pub(super) fn ignores_order(node: &PlanRef) -> bool {
+    let is_hashed =
+        node.downcast_ref::<AggregateExec>().is_some_and(|aggregate| *aggregate.input_order_mode() == InputOrderMode::Linear);
+    (is_hashed || node.is::<SortExec>()) && node.required_input_ordering()[0].is_none()
+}
+
+/// Returns whether an operator's input may be divided into partitions in any way.
+fn is_divisible(node: &PlanRef) -> bool {
+    let is_partial = node.downcast_ref::<AggregateExec>().is_some_and(|aggregate| *aggregate.mode() == AggregateMode::Partial);
+    is_row_wise(node) || (is_partial && ignores_order(node))
+}
+
+/// Returns the highest operator that is neither row-wise nor a partial aggregation.
+pub(super) fn skip_divisible(mut node: &PlanRef) -> &PlanRef {
+    while is_divisible(node) {
+        node = node.children()[0];
+    }
+    node
+}
+
+/// Replaces the operator that [`skip_divisible`] returns.
+pub(super) fn replace_below_divisible(plan: &PlanRef, replacement: PlanRef) -> Result<PlanRef> {
+    if !is_divisible(plan) {
         return Ok(replacement);
     }
-    with_inputs(Arc::clone(plan), vec![replace_below_row_wise(plan.children()[0], replacement)?])
+    with_inputs(Arc::clone(plan), vec![replace_below_divisible(plan.children()[0], replacement)?])
+}
+
+pub(super) fn sort_partitions(input: PlanRef, order: LexOrdering) -> PlanRef {
+    Arc::new(SortExec::new(order, input).with_preserve_partitioning(true))
 }
 
 /// Replaces the first operator of type `T` that is reached by following the last input of each operator.

@@ -21,12 +21,13 @@ use sheaf_sql_operators::top_rows::TopRowsExec;
 
 use super::adaptive::{measure, regroup};
 use super::operators::{PlanRef, count_partitions, is_row_wise};
+use crate::shuffle::block_sizes::BlockSizes;
 use crate::summary::ApplySummaryExec;
 
 /// The factor by which splitting can increase the partitions. Each gets one task per average size, rounded up.
 pub(super) const MAX_GROWTH: usize = 2;
 /// The smallest number of rows that is worth a task of its own.
-const MIN_TASK_ROWS: usize = 1 << 15;
+pub(super) const MIN_TASK_ROWS: usize = 1 << 15;
 
 /// A reader that may be split, and the input to follow at each operator on the way to it.
 struct Candidate<'a> {
@@ -40,7 +41,7 @@ pub(super) fn can_split(plan: &PlanRef) -> bool {
 }
 
 /// Splits the hot partitions of the reader that has the largest one.
-pub(super) fn split_hot_partitions(plan: PlanRef) -> Result<PlanRef> {
+pub(super) fn split_hot_partitions(plan: PlanRef, sizes: &BlockSizes) -> Result<PlanRef> {
     // Compare with the average partition of the largest input, because the other inputs are read repeatedly.
     let mut task_rows = MIN_TASK_ROWS;
     plan.apply(|node| {
@@ -49,10 +50,9 @@ pub(super) fn split_hot_partitions(plan: PlanRef) -> Result<PlanRef> {
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
-    let hot_rows = task_rows + task_rows / 2;
 
     let mut hottest = None;
-    let mut max_rows = hot_rows;
+    let mut max_rows = count_hot_rows(task_rows);
     for candidate in find_candidates(&plan, &[], /* is_joined */ false) {
         let Some(reader) = candidate.reader.downcast_ref::<ShuffleReaderExec>() else { continue };
         for blocks in &reader.partition {
@@ -64,15 +64,30 @@ pub(super) fn split_hot_partitions(plan: PlanRef) -> Result<PlanRef> {
         }
     }
     let Some((reader, path)) = hottest else { return Ok(plan) };
+    let (pieces, origins) = divide_hot_partitions(reader, task_rows, sizes)?;
+    replace_reader(&plan, &path, regroup(reader, pieces)?, &origins)
+}
 
+/// Returns the number of rows above which a partition is divided.
+fn count_hot_rows(task_rows: usize) -> usize {
+    task_rows + task_rows / 2
+}
+
+/// Divides the hot partitions of a reader into pieces of at most about `task_rows`. Also returns the origin of each piece.
+pub(super) fn divide_hot_partitions(
+    reader: &ShuffleReaderExec,
+    task_rows: usize,
+    sizes: &BlockSizes,
+) -> Result<(Vec<Vec<PartitionLocation>>, Vec<usize>)> {
     let mut pieces = Vec::new();
     let mut origins = Vec::new();
     for (partition, blocks) in reader.partition.iter().enumerate() {
         let rows = measure(blocks)?.rows;
-        pieces.extend(if rows > hot_rows { divide_blocks(blocks, rows.div_ceil(task_rows))? } else { vec![blocks.clone()] });
+        let is_hot = rows > count_hot_rows(task_rows);
+        pieces.extend(if is_hot { sizes.divide(blocks, rows.div_ceil(task_rows))? } else { vec![blocks.clone()] });
         origins.resize(pieces.len(), partition);
     }
-    replace_reader(&plan, &path, regroup(reader, pieces)?, &origins)
+    Ok((pieces, origins))
 }
 
 fn find_candidates<'a>(node: &'a PlanRef, path: &[usize], is_joined: bool) -> Vec<Candidate<'a>> {
@@ -98,18 +113,6 @@ fn find_candidates<'a>(node: &'a PlanRef, path: &[usize], is_joined: bool) -> Ve
 fn partitioned_join_type(node: &PlanRef) -> Option<JoinType> {
     let hash_join = node.downcast_ref::<HashJoinExec>().filter(|join| *join.partition_mode() == PartitionMode::Partitioned);
     hash_join.map(|join| *join.join_type()).or(node.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::join_type))
-}
-
-/// Divides blocks into at most `count` groups, by giving each to the group that has the fewest rows so far.
-fn divide_blocks(blocks: &[PartitionLocation], count: usize) -> Result<Vec<Vec<PartitionLocation>>> {
-    let mut groups = vec![(0, Vec::new()); count];
-    for block in blocks {
-        if let Some((rows, group)) = groups.iter_mut().min_by_key(|(rows, _)| *rows) {
-            *rows += measure([block])?.rows;
-            group.push(block.clone());
-        }
-    }
-    Ok(groups.into_iter().filter(|(rows, _)| *rows > 0).map(|(_, group)| group).collect())
 }
 
 /// Puts `reader` at the end of `path`. The other side of each join on the way gets the partitions `origins`.

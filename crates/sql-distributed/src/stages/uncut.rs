@@ -50,7 +50,7 @@ pub(crate) fn fits_worker(plan: &Arc<dyn ExecutionPlan>, config: &ConfigOptions,
     }
 
     // Stages compute a repeated subquery once. Prefer them if that saves more than a third of the scans.
-    let stages = StagePlanner.plan_query_stages(&JobId::from("estimate"), Arc::clone(plan), config);
+    let stages = StagePlanner::default().plan_query_stages(&JobId::from("estimate"), Arc::clone(plan), config);
     let mut staged_bytes = 0_usize;
     for stage in stages.map_err(|error| error.into_datafusion())? {
         staged_bytes = staged_bytes.saturating_add(scanned_bytes(stage.children()[0])?);

@@ -20,6 +20,9 @@ const KEYS_PER_WORD: usize = 4;
 /// 2⁶⁴ divided by the golden ratio. Its multiples are evenly spread, and have no short period.
 const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
+/// The number of partitions from which a quantile of all rows is faster in ranges than in one task.
+pub const MIN_QUANTILE_PARTITIONS: usize = 16;
+
 /// A summary of rows that consist only of keys.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum KeySummary {

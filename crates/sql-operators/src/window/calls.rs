@@ -20,6 +20,7 @@ use sheaf_sql_functions::workarounds::window_ignore_nulls::FlaggedWindowFunc;
 use super::column_groups::{ColumnGroup, intern};
 use super::frames::{Frame, FrameEdge, RangeOrder};
 use super::positional::{Ranking, ValueChoice};
+use super::ranges::RangeSizes;
 
 /// The window functions that one operator computes.
 #[derive(Debug, Clone, Default)]
@@ -34,6 +35,8 @@ pub(super) struct WindowSpec {
     pub(super) calls: Vec<WindowCall>,
     /// The index of the Boolean input column that marks the rows to compute, or `None` for all rows.
     pub(super) marker_column: Option<usize>,
+    /// Present if the input is one of several [ranges](super::ranges).
+    pub(super) range_sizes: Option<Arc<RangeSizes>>,
 }
 
 #[derive(Debug, Clone)]

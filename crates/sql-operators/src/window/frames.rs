@@ -108,7 +108,7 @@ fn to_integers(column: &ArrayRef) -> Result<Int64Array> {
 }
 
 /// Converts a sorted column to ascending positions, to which any offset can be added without overflow.
-fn decode_positions(column: &ArrayRef, options: SortOptions) -> Result<Vec<i128>> {
+pub(super) fn decode_positions(column: &ArrayRef, options: SortOptions) -> Result<Vec<i128>> {
     let null = if options.nulls_first { -NULL_POSITION } else { NULL_POSITION };
     let integers = to_integers(column)?;
     let mut positions: Vec<i128> = integers.values().iter().map(|value| i128::from(*value)).collect();

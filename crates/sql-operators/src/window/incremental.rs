@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take;
-use datafusion::common::Result;
+use datafusion::common::{Result, internal_err};
 
 use super::calls::AggregateMethod;
 use super::frames::FrameBounds;
@@ -42,10 +42,20 @@ pub(super) trait RollingAggregate: Send {
     fn emit(&mut self) -> Result<usize>;
     /// Takes the results.
     fn finish(&mut self) -> Result<ArrayRef>;
+    /// Returns a state of bounded size that stands for all rows.
+    fn write_state(&self) -> Result<Vec<u8>> {
+        internal_err!("a window aggregate has no bounded state")
+    }
+    /// Adds the rows of such a state.
+    fn merge_state(&mut self, _: &[u8]) -> Result<()> {
+        internal_err!("a window aggregate has no bounded state")
+    }
 }
 
 pub(super) struct IncrementalEvaluator {
-    aggregate: Box<dyn RollingAggregate>,
+    pub(super) aggregate: Box<dyn RollingAggregate>,
+    /// Whether the aggregate has rows of the first partition that precede the input.
+    has_earlier_rows: bool,
     group: usize,
     retracts: bool,
     /// The method of the aggregate, if prefix sums may replace it.
@@ -62,7 +72,18 @@ impl IncrementalEvaluator {
         retracts: bool,
         prefix_method: Option<AggregateMethod>,
     ) -> Self {
-        Self { aggregate, group, retracts, prefix_method, current: FrameBounds::default(), loaded_pages: Default::default() }
+        let (current, loaded_pages) = Default::default();
+        Self { aggregate, has_earlier_rows: false, group, retracts, prefix_method, current, loaded_pages }
+    }
+
+    /// Adds rows that precede the input to all frames of the first partition.
+    pub(super) fn add_earlier_rows(&mut self, state: &[u8]) -> Result<()> {
+        self.has_earlier_rows = true;
+        self.aggregate.merge_state(state)
+    }
+
+    fn includes_earlier_rows(&self, frame: FrameBounds) -> bool {
+        self.has_earlier_rows && frame.start == 0
     }
 
     pub(super) fn first_needed_row(&self) -> usize {
@@ -81,7 +102,7 @@ impl IncrementalEvaluator {
         for frame in frames {
             // Equal frames share one result.
             if emitted == 0 || *frame != self.current {
-                if frame.start >= self.current.end {
+                if frame.start >= self.current.end && !self.includes_earlier_rows(*frame) {
                     self.aggregate.clear()?;
                     self.current = FrameBounds { start: frame.start, end: frame.start };
                 }
@@ -104,7 +125,8 @@ impl IncrementalEvaluator {
     /// Returns `None` if the frames cover many more rows than they have results, or if their values do not suit prefix sums.
     fn subtract_prefixes(&mut self, buffer: &RowBuffer, frames: &[FrameBounds]) -> Result<Option<ArrayRef>> {
         let (Some(method), [first, .., last]) = (self.prefix_method, frames) else { return Ok(None) };
-        if first.start < self.first_needed_row() || !(1..=2 * frames.len()).contains(&(last.end - first.start)) {
+        let has_all_rows = first.start >= self.first_needed_row() && !self.includes_earlier_rows(*first);
+        if !has_all_rows || !(1..=2 * frames.len()).contains(&(last.end - first.start)) {
             return Ok(None);
         }
         let mut parts = Vec::new();

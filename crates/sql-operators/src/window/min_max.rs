@@ -8,7 +8,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, new_null_array};
+use arrow::compute::interleave;
 use arrow::datatypes::DataType;
+use arrow::row::{RowConverter, SortField};
 use datafusion::common::Result;
 
 use super::frames::FrameBounds;
@@ -26,14 +28,59 @@ pub(super) struct MinMaxEvaluator {
     summaries: VecDeque<(usize, ArrayRef)>,
     summarized_end: usize,
     pub(super) first_needed_row: usize,
+    /// The best value of the first partition's rows that precede the input.
+    earlier_best: Option<ArrayRef>,
 }
 
 impl MinMaxEvaluator {
     pub(super) fn new(group: usize, data_type: DataType, is_min: bool, is_running: bool) -> Self {
-        Self { group, data_type, is_min, is_running, summaries: VecDeque::new(), summarized_end: 0, first_needed_row: 0 }
+        Self {
+            group,
+            data_type,
+            is_min,
+            is_running,
+            summaries: VecDeque::new(),
+            summarized_end: 0,
+            first_needed_row: 0,
+            earlier_best: None,
+        }
     }
 
-    pub(super) fn evaluate(&mut self, buffer: &RowBuffer, mut frames: &[FrameBounds]) -> Result<ArrayRef> {
+    /// Adds values that precede the input to all frames of the first partition.
+    pub(super) fn add_earlier_values(&mut self, values: &ArrayRef) -> Result<()> {
+        let values = concat_parts(&self.earlier_best.take().into_iter().chain([Arc::clone(values)]).collect::<Vec<_>>())?;
+        let all_rows = FrameBounds { start: 0, end: values.len() };
+        self.earlier_best = Some(RangeAggregator::new(&values).min_or_max(&[all_rows], self.is_min)?);
+        Ok(())
+    }
+
+    /// Returns the best of those values in Arrow's row format.
+    pub(super) fn write_state(&self) -> Result<Vec<u8>> {
+        let best = self.earlier_best.clone().unwrap_or_else(|| new_null_array(&self.data_type, 1));
+        Ok(self.create_converter()?.convert_columns(&[best])?.row(0).data().to_vec())
+    }
+
+    pub(super) fn merge_state(&mut self, state: &[u8]) -> Result<()> {
+        let converter = self.create_converter()?;
+        self.add_earlier_values(&converter.convert_rows([converter.parser().parse(state)])?[0])
+    }
+
+    fn create_converter(&self) -> Result<RowConverter> {
+        Ok(RowConverter::new(vec![SortField::new(self.data_type.clone())])?)
+    }
+
+    pub(super) fn evaluate(&mut self, buffer: &RowBuffer, frames: &[FrameBounds]) -> Result<ArrayRef> {
+        let results = self.evaluate_input(buffer, frames)?;
+        let Some(earlier) = self.earlier_best.as_ref().filter(|_| frames[0].start == 0) else { return Ok(results) };
+        // Each result becomes a frame of two values.
+        let rows =
+            frames.iter().enumerate().flat_map(|(row, frame)| [if frame.start == 0 { (0, 0) } else { (1, row) }, (1, row)]);
+        let values = interleave(&[earlier.as_ref(), results.as_ref()], &rows.collect::<Vec<_>>())?;
+        let pairs: Vec<_> = (0..frames.len()).map(|row| FrameBounds { start: 2 * row, end: 2 * row + 2 }).collect();
+        RangeAggregator::new(&values).min_or_max(&pairs, self.is_min)
+    }
+
+    fn evaluate_input(&mut self, buffer: &RowBuffer, mut frames: &[FrameBounds]) -> Result<ArrayRef> {
         let mut parts = Vec::new();
         while let Some(first) = frames.first() {
             let part = match first.rows() {

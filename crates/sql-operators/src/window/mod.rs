@@ -11,6 +11,7 @@
 mod bucket_results;
 mod calls;
 mod column_groups;
+mod context;
 mod entity_partitions;
 mod frames;
 mod hypothesis_tests;
@@ -23,6 +24,8 @@ mod multiset;
 mod order_statistics;
 mod positional;
 mod range_aggregates;
+pub mod ranges;
+mod reach;
 mod resources;
 mod rolling_aggregates;
 mod row_buffer;

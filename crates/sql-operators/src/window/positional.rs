@@ -29,18 +29,26 @@ pub(super) struct RankEvaluator {
     /// The frame start and the dense rank of the previous row.
     last_start: usize,
     dense_rank: u64,
+    /// The rows of the first partition that precede the input, which is a [range](super::ranges).
+    pub(super) earlier_rows: usize,
+    /// The size of the only partition, if the input is a range of it.
+    total_rows: Option<usize>,
 }
 
 impl RankEvaluator {
-    pub(super) fn new(ranking: Ranking) -> Self {
-        Self { ranking, last_start: 0, dense_rank: 0 }
+    pub(super) fn new(ranking: Ranking, total_rows: Option<usize>) -> Self {
+        Self { ranking, last_start: 0, dense_rank: 0, earlier_rows: 0, total_rows }
     }
 
     pub(super) fn evaluate(&mut self, frames: &[FrameBounds], partitions: &[FrameBounds]) -> ArrayRef {
         let rows = frames.iter().zip(partitions);
+        let (earlier_rows, total_rows) = (self.earlier_rows, self.total_rows);
+        let locate =
+            |row: usize, partition: &FrameBounds| if partition.start == 0 { row + earlier_rows } else { row - partition.start };
+        let count_rows = |partition: &FrameBounds| total_rows.unwrap_or(partition.rows());
         match self.ranking {
             Ranking::Rank => {
-                Arc::new(UInt64Array::from_iter_values(rows.map(|(frame, partition)| (frame.start - partition.start + 1) as u64)))
+                Arc::new(UInt64Array::from_iter_values(rows.map(|(frame, partition)| locate(frame.start, partition) as u64 + 1)))
             }
             Ranking::DenseRank => Arc::new(UInt64Array::from_iter_values(rows.map(|(frame, partition)| {
                 let step = u64::from(frame.start != self.last_start);
@@ -49,16 +57,16 @@ impl RankEvaluator {
                 self.dense_rank
             }))),
             Ranking::PercentRank => Arc::new(Float64Array::from_iter_values(
-                rows.map(|(frame, partition)| (frame.start - partition.start) as f64 / (partition.rows() - 1).max(1) as f64),
+                rows.map(|(frame, partition)| locate(frame.start, partition) as f64 / (count_rows(partition) - 1).max(1) as f64),
             )),
             Ranking::CumulativeDistribution => Arc::new(Float64Array::from_iter_values(
-                rows.map(|(frame, partition)| (frame.end - partition.start) as f64 / partition.rows() as f64),
+                rows.map(|(frame, partition)| locate(frame.end, partition) as f64 / count_rows(partition) as f64),
             )),
             Ranking::Tile(tiles) => Arc::new(UInt64Array::from_iter_values(rows.map(|(frame, partition)| {
                 // The first tiles have one row more than the others.
-                let size = partition.rows() / tiles;
-                let large_tiles = partition.rows() % tiles;
-                let row = frame.start - partition.start;
+                let size = count_rows(partition) / tiles;
+                let large_tiles = count_rows(partition) % tiles;
+                let row = locate(frame.start, partition);
                 let tile = if row < large_tiles * (size + 1) { row / (size + 1) } else { (row - large_tiles) / size };
                 tile as u64 + 1
             }))),

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, Decimal128Builder, Float64Builder, Int64Builder};
 use arrow::buffer::{NullBuffer, ScalarBuffer};
 use arrow::datatypes::{DataType, Decimal128Type, Float64Type, Int64Type};
-use datafusion::common::{Result, ScalarValue};
+use bytes::Buf;
+use datafusion::common::{Result, ScalarValue, internal_datafusion_err};
 use datafusion::logical_expr::Accumulator;
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use sheaf_data_formats::columns::batches::canonical_values;
@@ -67,6 +68,10 @@ pub(super) fn create_evaluator(
     Ok(IncrementalEvaluator::new(aggregate, group, call.retracts, prefix_method))
 }
 
+fn describe_invalid_state(cause: impl std::fmt::Display) -> datafusion::error::DataFusionError {
+    internal_datafusion_err!("the state of a window aggregate is invalid: {cause}")
+}
+
 fn skip_nulls(rows: Range<usize>, nulls: Option<&NullBuffer>) -> impl Iterator<Item = usize> {
     rows.filter(move |row| nulls.is_none_or(|nulls| nulls.is_valid(*row)))
 }
@@ -97,6 +102,15 @@ impl RollingAggregate for RollingCount {
     fn emit(&mut self) -> Result<usize> {
         self.results.append_value(self.count);
         Ok(0)
+    }
+
+    fn write_state(&self) -> Result<Vec<u8>> {
+        Ok(self.count.to_be_bytes().into())
+    }
+
+    fn merge_state(&mut self, mut state: &[u8]) -> Result<()> {
+        self.count += state.try_get_i64().map_err(describe_invalid_state)?;
+        Ok(())
     }
 
     fn finish(&mut self) -> Result<ArrayRef> {
@@ -141,6 +155,16 @@ impl RollingAggregate for RollingIntegerSum {
     fn emit(&mut self) -> Result<usize> {
         self.results.append_option((self.count > 0).then_some(self.sum));
         Ok(0)
+    }
+
+    fn write_state(&self) -> Result<Vec<u8>> {
+        Ok([&self.count.to_be_bytes()[..], &self.sum.to_be_bytes()].concat())
+    }
+
+    fn merge_state(&mut self, mut state: &[u8]) -> Result<()> {
+        self.count += state.try_get_i64().map_err(describe_invalid_state)?;
+        self.sum = self.sum.wrapping_add(state.try_get_i128().map_err(describe_invalid_state)?);
+        Ok(())
     }
 
     fn finish(&mut self) -> Result<ArrayRef> {
@@ -215,6 +239,16 @@ impl<S: AccumulatorSums<C>, const C: usize> RollingAggregate for RollingStatisti
     fn emit(&mut self) -> Result<usize> {
         self.results.append_option((self.evaluate)(&self.sums));
         Ok(0)
+    }
+
+    fn write_state(&self) -> Result<Vec<u8>> {
+        let mut state = Vec::new();
+        self.sums.write(&mut state);
+        Ok(state)
+    }
+
+    fn merge_state(&mut self, state: &[u8]) -> Result<()> {
+        self.sums.merge_bytes(state).map(drop).map_err(describe_invalid_state)
     }
 
     fn finish(&mut self) -> Result<ArrayRef> {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array, new_empty_array};
 use arrow::compute::take_arrays;
-use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::Result;
+use arrow::datatypes::{DataType, SchemaRef, UInt32Type};
+use datafusion::common::{DataFusionError, Result, internal_err};
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::coop::make_cooperative;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
@@ -18,9 +18,10 @@ use sheaf_sql_spill::measure::count_allowed_copies;
 
 use super::calls::{WindowCall, WindowFunction, WindowSpec};
 use super::column_groups::KeyRuns;
+use super::context::EarlierRows;
 use super::frames::{FrameBounds, FrameEdge, FrameFinder};
 use super::hypothesis_tests::TestEvaluator;
-use super::incremental::IncrementalEvaluator;
+use super::incremental::{FrameSide, IncrementalEvaluator};
 use super::min_max::MinMaxEvaluator;
 use super::positional::{RankEvaluator, ValueEvaluator};
 use super::resources::WindowResources;
@@ -119,6 +120,7 @@ impl SlidingWindowStream {
         if batch.num_rows() == 0 {
             return Ok(());
         }
+        self.add_earlier_rows(batch)?;
         let starts = self.partition_runs.find_starts(&self.windows.partition_by, batch)?;
         self.partition_starts.extend(starts.into_iter().map(|start| self.buffer.end + start));
         let groups = self.windows.groups.iter().zip(&mut self.peer_runs).map(|(group, runs)| group.evaluate(batch, runs));
@@ -130,6 +132,32 @@ impl SlidingWindowStream {
         }
         groups.push(batch.columns().to_vec());
         self.buffer.push(batch.num_rows(), groups)
+    }
+
+    /// If the input is a range, tells the evaluators what its last column says about the rows before it.
+    fn add_earlier_rows(&mut self, batch: &RecordBatch) -> Result<()> {
+        let Some(sizes) = &self.windows.range_sizes else { return Ok(()) };
+        let column = batch.column(batch.num_columns() - 1);
+        let mut count = 0;
+        if let Some(context) = column.as_binary_opt::<i32>().filter(|context| context.null_count() < context.len()) {
+            for state in context.iter().flatten().filter(|state| !state.is_empty()) {
+                let earlier: EarlierRows =
+                    serde_json::from_slice(state).map_err(|error| DataFusionError::External(Box::new(error)))?;
+                count += earlier.count;
+                earlier.states.iter().try_for_each(|(call, state)| self.evaluators[*call].merge_state(state))?;
+            }
+        } else if let Some(labels) = column.as_primitive_opt::<UInt32Type>().filter(|_| self.buffer.end == 0) {
+            let Some((_, offset)) = sizes.offsets.iter().find(|(label, _)| *label == labels.value(0)) else {
+                return internal_err!("a range has an unknown label");
+            };
+            count = *offset;
+        }
+        for evaluator in &mut self.evaluators {
+            if let CallEvaluator::Ranking(evaluator, _) = evaluator {
+                evaluator.earlier_rows += count;
+            }
+        }
+        Ok(())
     }
 
     fn is_next_page_ready(&mut self) -> Result<bool> {
@@ -219,7 +247,7 @@ impl SlidingWindowStream {
 }
 
 /// The running state of one call.
-enum CallEvaluator {
+pub(super) enum CallEvaluator {
     /// The evaluator, with the index of the frame that starts with the partition.
     Ranking(RankEvaluator, usize),
     Value(ValueEvaluator),
@@ -229,9 +257,17 @@ enum CallEvaluator {
 }
 
 impl CallEvaluator {
-    fn new(call: &WindowCall, result_type: &DataType, windows: &WindowSpec, resources: &WindowResources) -> Result<Self> {
+    pub(super) fn new(
+        call: &WindowCall,
+        result_type: &DataType,
+        windows: &WindowSpec,
+        resources: &WindowResources,
+    ) -> Result<Self> {
         Ok(match &call.function {
-            WindowFunction::Ranking { ranking, partition_frame } => Self::Ranking(RankEvaluator::new(*ranking), *partition_frame),
+            WindowFunction::Ranking { ranking, partition_frame } => {
+                let total_rows = windows.range_sizes.as_ref().map(|sizes| sizes.total_rows);
+                Self::Ranking(RankEvaluator::new(*ranking, total_rows), *partition_frame)
+            }
             WindowFunction::Value(choice) => Self::Value(ValueEvaluator::new(choice.clone(), call.arguments)),
             WindowFunction::MinMax { is_min } => {
                 let is_running = windows.frames[call.frame].start == FrameEdge::Unbounded;
@@ -240,6 +276,34 @@ impl CallEvaluator {
             WindowFunction::Test(test) => Self::Test(TestEvaluator::new(*test, call.arguments, resources.sort_space())),
             WindowFunction::Incremental(aggregate) => Self::Incremental(create_evaluator(aggregate, call.arguments, resources)?),
         })
+    }
+
+    /// Adds rows to the state of a running aggregate that computes no results.
+    pub(super) fn add_rows(&mut self, arguments: &[ArrayRef]) -> Result<()> {
+        match self {
+            Self::MinMax(evaluator) => evaluator.add_earlier_values(&arguments[0]),
+            Self::Incremental(evaluator) => {
+                evaluator.aggregate.load(FrameSide::Entering, arguments)?;
+                evaluator.aggregate.update(FrameSide::Entering, 0..arguments[0].len())
+            }
+            _ => internal_err!("a window function is not a running aggregate"),
+        }
+    }
+
+    pub(super) fn write_state(&self) -> Result<Vec<u8>> {
+        match self {
+            Self::MinMax(evaluator) => evaluator.write_state(),
+            Self::Incremental(evaluator) => evaluator.aggregate.write_state(),
+            _ => internal_err!("a window function is not a running aggregate"),
+        }
+    }
+
+    fn merge_state(&mut self, state: &[u8]) -> Result<()> {
+        match self {
+            Self::MinMax(evaluator) => evaluator.merge_state(state),
+            Self::Incremental(evaluator) => evaluator.add_earlier_rows(state),
+            _ => internal_err!("a window function is not a running aggregate"),
+        }
     }
 
     fn first_needed_row(&self) -> usize {

@@ -1,7 +1,8 @@
-//! Global DISTINCT aggregates on many partitions: plans one aggregation per distinct argument, and cross joins their rows.
+//! Global DISTINCT counts and quantiles on many partitions: plans one aggregation for each, and cross joins their rows.
 //!
-//! Without GROUP BY, one task merges the distinct values of all others. An aggregation with a single distinct argument is
-//! instead optimized into a GROUP BY that argument, which is parallel. Each of them scans the columns that it needs.
+//! Without GROUP BY, one task merges the values of all others. An aggregation with a single distinct argument is instead
+//! optimized into a GROUP BY that argument, and a single quantile is selected from ranges. Both are parallel. Each of
+//! them scans the columns that it needs.
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, LogicalPlanBuilder};
 use sheaf_sql_core::restore_schema::restore_columns;
 use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_operators::shuffle::key_summaries::MIN_QUANTILE_PARTITIONS;
 
 use crate::optimizer::global_windows::must_run_once;
 
@@ -32,11 +34,12 @@ pub(crate) fn split_distinct_aggregates(plan: &LogicalPlan, session: &dyn Sessio
             LogicalPlan::RecursiveQuery(_) => return Ok(Transformed::new(node, false, TreeNodeRecursion::Jump)),
             _ => return Ok(Transformed::no(node)),
         };
-        let mut parts: Vec<Vec<Expr>> = Vec::new();
+        let find_key = |call| find_part_key(call, state.config().target_partitions() >= MIN_QUANTILE_PARTITIONS);
+        let mut parts: Vec<Vec<&Expr>> = Vec::new();
         for call in &aggregate.aggr_expr {
-            match parts.iter_mut().find(|part| distinct_arguments(&part[0]) == distinct_arguments(call)) {
-                Some(part) => part.push(call.clone()),
-                None => parts.push(vec![call.clone()]),
+            match parts.iter_mut().find(|part| find_key(part[0]) == find_key(call)) {
+                Some(part) => part.push(call),
+                None => parts.push(vec![call]),
             }
         }
         if !(2..=max_scans).contains(&parts.len()) || aggregate.input.exists(is_expensive)? || node.exists(must_run_once)? {
@@ -52,13 +55,16 @@ pub(crate) fn split_distinct_aggregates(plan: &LogicalPlan, session: &dyn Sessio
     Ok(Some(rewritten.data))
 }
 
-/// Returns the arguments of a distinct count that DataFusion's rule for a single distinct argument accepts.
-fn distinct_arguments(call: &Expr) -> Option<&[Expr]> {
-    match call {
-        Expr::Alias(alias) => distinct_arguments(&alias.expr),
-        Expr::AggregateFunction(call) if call.func.name() == "count" && call.params.distinct && call.params.filter.is_none() => {
-            Some(&call.params.args)
-        }
+/// Returns what the calls of a part share: a quantile itself, or the arguments of a distinct count that DataFusion's rule
+/// for a single distinct argument accepts.
+fn find_part_key(expr: &Expr, splits_quantiles: bool) -> Option<&[Expr]> {
+    match expr {
+        Expr::Alias(alias) => find_part_key(&alias.expr, splits_quantiles),
+        Expr::AggregateFunction(call) if call.params.filter.is_none() => match (call.func.name(), call.params.distinct) {
+            ("count", true) => Some(&call.params.args),
+            ("median" | "percentile_cont", false) if splits_quantiles => Some(std::slice::from_ref(expr)),
+            _ => None,
+        },
         _ => None,
     }
 }
@@ -68,7 +74,7 @@ fn is_expensive(node: &LogicalPlan) -> Result<bool> {
     Ok(!matches!(node, Filter(_) | Projection(_) | SubqueryAlias(_) | TableScan(_) | Union(_)))
 }
 
-fn plan_part(aggregate: &Aggregate, calls: &[Expr], state: &SessionState) -> Result<LogicalPlan> {
+fn plan_part(aggregate: &Aggregate, calls: &[&Expr], state: &SessionState) -> Result<LogicalPlan> {
     let input = LogicalPlanBuilder::from(Arc::clone(&aggregate.input));
     let part = match calls {
         // The rule does not look through aliases.
@@ -77,7 +83,7 @@ fn plan_part(aggregate: &Aggregate, calls: &[Expr], state: &SessionState) -> Res
             let result = Expr::from(counted.schema().qualified_field(0));
             counted.project([result.alias_qualified(alias.relation.clone(), &alias.name)])?
         }
-        _ => input.aggregate(Vec::<Expr>::new(), calls.to_vec())?,
+        _ => input.aggregate(Vec::<Expr>::new(), calls.iter().copied().cloned())?,
     };
     state.optimizer().optimize(part.build()?, state, |_, _| {})
 }

@@ -4,20 +4,23 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ballista_core::serde::protobuf::task_status::Status;
-use ballista_core::serde::protobuf::{PartitionStats, task_status};
 use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
-use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
+use ballista_scheduler::state::execution_stage::ExecutionStage;
 
 use super::{ExecutorSpan, QueryStageProgress, StageState, TaskMetricSummary, describe};
 use crate::protocol::stage_metrics::{ReportedMetrics, StageMetrics};
+use crate::scheduler::skipped_stages::is_skipped;
 
-/// Returns the progress of a query's stages, sorted by stage number.
+/// Returns the progress of a query's stages, sorted by stage number. Skipped stages are left out.
 pub(crate) fn collect_stage_progress(graph: &ExecutionGraphBox) -> Vec<QueryStageProgress> {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
     let reported = graph.session_config().get_extension::<ReportedMetrics>().unwrap_or_default();
-    let mut stages: Vec<_> =
-        graph.stages().iter().map(|(number, stage)| stage_progress(*number, stage, reported.get(*number), now_ms)).collect();
+    let shown = graph.stages().iter().filter(|(_, stage)| !is_skipped(stage));
+    let mut stages: Vec<_> = shown.map(|(number, stage)| stage_progress(*number, stage, reported.get(*number), now_ms)).collect();
     stages.sort_by_key(|stage| stage.stage);
+    for stage in &mut stages {
+        stage.consumers.retain(|consumer| graph.stages().get(&(*consumer as usize)).is_some_and(|stage| !is_skipped(stage)));
+    }
     stages
 }
 
@@ -45,8 +48,7 @@ fn stage_progress(stage_number: usize, stage: &ExecutionStage, mut metrics: Stag
             Status::Successful(_) => {
                 finished_partitions += task.global_input_partition_ids.len();
                 rows.push(match writes_shards {
-                    true if tasks == 1 => metrics.writer_rows,
-                    true => task_input_rows(stage, task),
+                    true => metrics.task_writer_rows.get(&task.task_id).copied().unwrap_or(0),
                     false => task_rows(&task.task_status),
                 });
                 durations_ms.push(task.end_exec_time.saturating_sub(task.start_exec_time) as u64);
@@ -95,25 +97,10 @@ fn collect_executor_spans(stage: &ExecutionStage, now_ms: u128) -> BTreeMap<Stri
     spans
 }
 
-/// Returns the number of rows that earlier stages shuffled to a task.
-fn task_input_rows(stage: &ExecutionStage, task: &TaskInfo) -> u64 {
-    let inputs = match stage {
-        ExecutionStage::Running(stage) => &stage.inputs,
-        ExecutionStage::Successful(stage) => &stage.inputs,
-        ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) | ExecutionStage::Failed(_) => return 0,
-    };
-    let partition_ids = &task.global_input_partition_ids;
-    let locations =
-        inputs.values().flat_map(|input| partition_ids.iter().filter_map(|partition| input.partition_locations.get(partition)));
-    // Only the protobuf form of the statistics exposes the row count.
-    let stats = locations.flatten().map(|location| location.partition_stats.into());
-    stats.filter_map(|stats: PartitionStats| u64::try_from(stats.num_rows).ok()).sum()
-}
-
 /// Returns the number of rows that a task wrote, or 0 if it has not succeeded.
-pub(crate) fn task_rows(status: &task_status::Status) -> u64 {
+pub(crate) fn task_rows(status: &Status) -> u64 {
     match status {
-        task_status::Status::Successful(task) => task.partitions.iter().map(|partition| partition.num_rows).sum(),
-        task_status::Status::Running(_) | task_status::Status::Failed(_) => 0,
+        Status::Successful(task) => task.partitions.iter().map(|partition| partition.num_rows).sum(),
+        Status::Running(_) | Status::Failed(_) => 0,
     }
 }
