@@ -81,6 +81,14 @@ class Windows(QueryCase):
                 query = f"SELECT id, {call} AS c FROM readings"
                 self.assert_matches_duckdb(query, THREE_WORKERS, query.replace("n) IGNORE NULLS", "n IGNORE NULLS)"))
 
+    def test_the_sums_of_copied_rows_cannot_overflow(self):
+        # Each task has values of one sign, but every true sum is 0 or 2^62.
+        ids = np.r_[0:140_000:2, 1:140_000:2]
+        self.create_table("signs", {"id": ids, "v": (1 - 2 * (ids % 2)) * 2**62})
+        for frame in ["", "ROWS 1 PRECEDING"]:
+            query = f"SELECT id, sum(v) OVER (ORDER BY id {frame}) AS total FROM signs"
+            self.assert_matches_duckdb(query, f"{THREE_WORKERS} --target-partitions 7")
+
     def test_even_keys_are_shuffled_once(self):
         stages = self.analyze("SELECT id, lag(n) OVER (PARTITION BY id % 100 ORDER BY id) FROM readings", THREE_WORKERS)
         self.assertEqual([stage["tasks"] for stage in stages], [3, 3])

@@ -6,8 +6,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{BooleanArray, RecordBatch};
-use arrow::compute::{concat_batches, filter_record_batch, is_null};
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_datafusion_err, internal_err};
@@ -230,13 +230,11 @@ impl ExecutionPlan for RangeWindowExec {
         let rows =
             sliding_window_stream(self.input.execute(partition, context)?, windows, Arc::new(Schema::new(fields)), resources)?;
 
-        let (schema, has_context) = (self.schema(), !self.window.is_global_ranking());
+        let schema = self.schema();
         let own_rows = rows.map(move |batch| {
             let mut columns = batch?.columns().to_vec();
-            let context = columns.remove(last_column);
-            let batch = RecordBatch::try_new(Arc::clone(&schema), columns)?;
-            let is_own: Option<BooleanArray> = has_context.then(|| is_null(&context)).transpose()?;
-            Ok(is_own.map_or(Ok(batch.clone()), |is_own| filter_record_batch(&batch, &is_own))?)
+            columns.remove(last_column);
+            Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), own_rows)))
     }

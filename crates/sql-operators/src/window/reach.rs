@@ -36,13 +36,13 @@ impl FrameReach {
         for (index, call) in windows.calls.iter().enumerate() {
             reach.add_call(index, call, windows)?;
         }
-        Some(reach).filter(|reach| reach.preceding_rows.max(reach.following_rows) <= MAX_ROWS)
+        Some(reach).filter(|reach| windows.can_skip_rows() && reach.preceding_rows.max(reach.following_rows) <= MAX_ROWS)
     }
 
     fn add_call(&mut self, index: usize, call: &WindowCall, windows: &WindowSpec) -> Option<()> {
         if let WindowFunction::Ranking { ranking, .. } = &call.function {
             // Only the size of a partition with all rows is known.
-            let is_known = *ranking == Ranking::Rank || (*ranking != Ranking::DenseRank && windows.partition_by.is_empty());
+            let is_known = *ranking == Ranking::Rank || windows.partition_by.is_empty();
             return is_known.then_some(());
         }
         self.has_only_rankings = false;

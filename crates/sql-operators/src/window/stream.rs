@@ -99,7 +99,7 @@ struct OutputPage {
 
 impl SlidingWindowStream {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        if self.page.emitted_rows == self.page.rows {
+        while self.page.emitted_rows == self.page.rows {
             let needed_by_calls = self.evaluators.iter().map(CallEvaluator::first_needed_row);
             let needed_rows = needed_by_calls.chain(self.finders.iter().map(FrameFinder::first_needed_row));
             self.buffer.release_before(needed_rows.fold(self.next_row, usize::min));
@@ -183,6 +183,17 @@ impl SlidingWindowStream {
             // The last row is always computed, so that the frames advance. The filter above removes it.
             let flags = columns[marker_column].as_boolean();
             rows.retain(|row| row + 1 == page.end || (flags.is_valid(row - page.start) && flags.value(row - page.start)));
+        } else if self.windows.range_sizes.is_some()
+            && let Some(context) = columns[columns.len() - 1].as_binary_opt::<i32>()
+        {
+            // The frames of copied rows are incomplete, so their results could overflow.
+            rows.retain(|row| context.is_null(row - page.start));
+        }
+        self.next_row = page.end;
+        if rows.is_empty() {
+            return Ok(());
+        }
+        if rows.len() < page.len() {
             columns =
                 take_arrays(&columns, &UInt32Array::from_iter_values(rows.iter().map(|row| (row - page.start) as u32)), None)?;
         }
@@ -203,7 +214,6 @@ impl SlidingWindowStream {
         let frames =
             self.finders.iter_mut().map(|finder| finder.find(&self.buffer, &rows, &partitions)).collect::<Result<_>>()?;
         self.page = OutputPage { columns, frames, rows: rows.len(), emitted_rows: 0 };
-        self.next_row = page.end;
         Ok(())
     }
 
