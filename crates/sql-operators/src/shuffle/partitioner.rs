@@ -3,11 +3,12 @@
 //! Input is buffered until each partition gets a batch of a useful size, and every row is then copied once. A row goes
 //! to the same partition as in DataFusion's `RepartitionExec`, except that [key buckets](super::key_bucket) are dealt in turn.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, UInt64Type};
+use arrow::datatypes::{DataType, Schema, UInt64Type};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::create_hashes;
 use datafusion::execution::memory_pool::MemoryLimit;
@@ -35,8 +36,8 @@ pub struct HashPartitioner {
     hashes: Vec<u64>,
     /// The buffered rows of each partition.
     rows: Vec<Vec<RowPosition>>,
-    /// The partition that is returned next, and the number of its rows that have been returned.
-    position: (usize, usize),
+    /// The batches that have not been returned, with their partitions.
+    output: VecDeque<(usize, RecordBatch)>,
 }
 
 impl HashPartitioner {
@@ -59,7 +60,7 @@ impl HashPartitioner {
             batches: Vec::new(),
             hashes: Vec::new(),
             rows: vec![Vec::new(); partitions],
-            position: (0, 0),
+            output: VecDeque::new(),
         }
     }
 
@@ -69,30 +70,46 @@ impl HashPartitioner {
             let Some(batch) = input.try_next().await? else { return Ok(None) };
             return Ok(Some((0, compact_batch(batch)?)));
         }
-        loop {
-            let (partition, start) = self.position;
-            match self.rows.get(partition).map(|rows| rows.len() - start) {
-                Some(0) => self.position = (partition + 1, 0),
-                Some(remaining) => {
-                    let end = start + remaining / remaining.div_ceil(self.batch_rows);
-                    self.position = (partition, end);
-                    return Ok(Some((partition, compact_batch(gather_rows(&self.batches, &self.rows[partition][start..end])?)?)));
-                }
-                None if self.input.is_some() => self.refill().await?,
-                None => return Ok(None),
+        while self.output.is_empty() && self.input.is_some() {
+            self.refill().await?;
+            self.divide()?;
+        }
+        self.output.pop_front().map(|(partition, batch)| Ok((partition, compact_batch(batch)?))).transpose()
+    }
+
+    /// Turns the buffered rows into batches. It takes one column at a time, which stays in the cache for all partitions.
+    fn divide(&mut self) -> Result<()> {
+        let Some(schema) = self.batches.first().map(RecordBatch::schema) else { return Ok(()) };
+        let mut pieces = Vec::new();
+        for (partition, rows) in self.rows.iter().enumerate().filter(|(_, rows)| !rows.is_empty()) {
+            let chunks = rows.chunks(rows.len().div_ceil(rows.len().div_ceil(self.batch_rows)));
+            pieces.extend(chunks.map(|rows| (partition, rows, Vec::with_capacity(schema.fields().len()))));
+        }
+        let mut inputs: Vec<_> = self.batches.drain(..).map(|batch| batch.into_parts().1.into_iter()).collect();
+        for field in schema.fields() {
+            let schema = Arc::new(Schema::new(vec![field.as_ref().clone().with_nullable(true)]));
+            let options = RecordBatchOptions::new().with_match_field_names(false);
+            let columns = inputs.iter_mut().map(|input| input.next().into_iter().collect());
+            let batches = columns.map(|column| RecordBatch::try_new_with_options(Arc::clone(&schema), column, &options));
+            let batches = batches.collect::<Result<Vec<_>, _>>()?;
+            for (_, rows, columns) in &mut pieces {
+                columns.extend(gather_rows(&batches, rows)?.into_parts().1);
             }
         }
+        for (partition, rows, columns) in pieces {
+            let options = RecordBatchOptions::new().with_row_count(Some(rows.len())).with_match_field_names(false);
+            self.output.push_back((partition, RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)?));
+        }
+        Ok(())
     }
 
     /// Replaces the buffered rows by enough new ones to fill about half a batch for each partition.
     async fn refill(&mut self) -> Result<()> {
-        self.batches.clear();
         for rows in &mut self.rows {
             rows.clear();
             // Otherwise, each partition that once had a hot key would keep room for the whole buffer.
             rows.shrink_to(2 * self.batch_rows);
         }
-        self.position = (0, 0);
 
         let mut rows = 0;
         let mut bytes = 0;
