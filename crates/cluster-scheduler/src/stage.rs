@@ -4,6 +4,7 @@
 //! scheduler how the shards may be divided into *leases*, the assignments to workers. Leases are cut between *load
 //! units*, the groups of shards that a worker reads together, unless that would leave workers idle.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::id::{StageId, Step};
@@ -120,11 +121,21 @@ impl StagePlan {
 const MAX_PIECES_PER_UNIT: u32 = 8;
 const MIN_SHARDS_PER_PIECE: u32 = 2;
 
-/// Adds cuts within the load units if there are fewer units than workers, as in a file with a single row group.
+/// With fewer units per worker than this, the worker that gets one more than the others delays them noticeably.
+const EVEN_UNITS_PER_WORKER: usize = 6;
+/// The smallest share of a worker, in shards, that is worth reading a unit twice.
+const MIN_EVEN_SHARDS: usize = 4;
+
+/// Adds cuts within the load units if workers would be idle, as with a single row group, or with 5 for every 2 workers.
 pub(crate) fn divide_units(cuts: Vec<u32>, workers: usize) -> Vec<u32> {
     let (units, shards) = (cuts.len() - 1, cuts[cuts.len() - 1]);
     if units >= workers {
-        return cuts;
+        let is_uneven = units < EVEN_UNITS_PER_WORKER * workers && !units.is_multiple_of(workers);
+        if !is_uneven || (shards as usize) < MIN_EVEN_SHARDS * workers {
+            return cuts;
+        }
+        let even_cuts = (1..workers as u64).map(|worker| (u64::from(shards) * worker / workers as u64) as u32);
+        return cuts.into_iter().chain(even_cuts).collect::<BTreeSet<_>>().into_iter().collect();
     }
     let divide = |unit: &[u32]| {
         let (start, size) = (unit[0], unit[1] - unit[0]);
@@ -183,6 +194,8 @@ mod tests {
     #[test]
     fn units_are_divided_only_if_workers_would_be_idle() {
         assert_eq!(divide_units(vec![0, 16, 32], 2), [0, 16, 32]);
+        assert_eq!(divide_units(vec![0, 4, 8, 12], 2), [0, 4, 6, 8, 12]);
+        assert_eq!(divide_units(vec![0, 2, 4, 6], 2), [0, 2, 4, 6], "small shares are left uneven");
         assert_eq!(divide_units(vec![0, 16], 2), [0, 8, 16]);
         assert_eq!(divide_units(vec![0, 15, 20], 4), [0, 5, 10, 15, 20]);
         assert_eq!(divide_units(vec![0, 3], 4), [0, 3], "a piece has at least two shards");
