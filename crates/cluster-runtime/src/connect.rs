@@ -234,22 +234,18 @@ async fn open_coordinator_channel(
     Ok(InterceptedService::new(open_channel(dialer, keep_alive_timeout).await?, AuthInterceptor { header, _renewal: None }))
 }
 
-/// Connects to a worker. If the target holds a secret, it must be the one that workers are given.
-async fn connect_peer(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
-    match &target.credentials {
+/// Prepares connections to a worker. A secret must be the one that workers are given.
+fn create_peer_dialer(
+    address: &str,
+    credentials: &ClusterCredentials,
+) -> Result<(dial::TransportDialer, AuthInterceptor), ConnectError> {
+    match credentials {
         ClusterCredentials::Secret(secret) => {
-            let interceptor = AuthInterceptor { header: Some(secret.header()?), _renewal: None };
-            Ok(InterceptedService::new(
-                open_channel(dial::TransportDialer::plain(&target.address)?, WORKER_KEEP_ALIVE_TIMEOUT).await?,
-                interceptor,
-            ))
+            Ok((dial::TransportDialer::plain(address)?, AuthInterceptor { header: Some(secret.header()?), _renewal: None }))
         }
-        ClusterCredentials::Tls(files) => Ok(InterceptedService::new(
-            open_channel(dial::TransportDialer::peer(&target.address, files)?, WORKER_KEEP_ALIVE_TIMEOUT).await?,
-            AuthInterceptor::default(),
-        )),
+        ClusterCredentials::Tls(files) => Ok((dial::TransportDialer::peer(address, files)?, AuthInterceptor::default())),
         ClusterCredentials::Token { .. } => {
-            Err(ConnectError::Refused { address: target.address.clone(), reason: "workers do not accept API tokens".to_owned() })
+            Err(ConnectError::Refused { address: address.to_owned(), reason: "workers do not accept API tokens".to_owned() })
         }
     }
 }

@@ -123,7 +123,6 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.WorkerService/LeaveQueries", NodeCertificate),
     ("/sheaf.v1.WorkerService/InferSchemas", NodeCertificate),
     ("/sheaf.v1.PeerService/FetchPartials", NodeCertificate),
-    ("/sheaf.v1.PeerService/FollowLoop", NodeCertificate),
     ("/sheaf.v1.PeerService/RelayPiece", NodeCertificate),
     ("/ballista.protobuf.SchedulerGrpc/PollWork", NodeCertificate),
     ("/arrow.flight.protocol.FlightService/DoGet", NodeCertificate),

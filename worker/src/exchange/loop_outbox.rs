@@ -30,7 +30,7 @@ impl LoopOutbox {
         let FollowLoopResponse { values, phase, time_used, .. } = message;
         let mut batches = batch_values(values, max_bytes);
         let last_batch = batches.pop().unwrap_or_default();
-        let to_part = |values, has_more| FollowLoopResponse { values, has_more, phase, time_used };
+        let to_part = |values, has_more| FollowLoopResponse { values, has_more, phase, time_used, ..Default::default() };
         let parts = batches.into_iter().map(|values| to_part(values, true)).chain([to_part(last_batch, false)]);
         lock(&self.0).entry(receiver).or_default().send_modify(|queue| queue.messages.extend(parts));
     }

@@ -1,17 +1,25 @@
-//! The gRPC stream on which a member of a step loop receives the messages of one other member.
+//! The [direct connection](sheaf_cluster_runtime::direct) on which a member of a step loop receives the messages of one
+//! other member.
 //!
-//! All members know from the plan of a step who sends to whom. The loop therefore reads the stream itself when a message
-//! is due, without a request, and without a task in between.
+//! All members know from the plan of a step who sends to whom. The loop therefore reads the connection itself when a
+//! message is due, without a request, and without a task in between. A connection serves one loop after another.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use sheaf_proto::v1::{FollowLoopRequest, FollowLoopResponse};
-use tonic::{Status, Streaming};
+use prost::Message as _;
+use sheaf_proto::v1::{FollowLoopRequest, FollowLoopResponse, LoopSignal};
+use tonic::Status;
 
 use super::lock;
-use super::peers::PeerDirectory;
+use super::peers::{LoopConnection, PeerDirectory};
 use crate::exchange::value_batches::ValueAssembler;
+
+/// The time between two heartbeats of a sender.
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// The time without any response after which a connection counts as broken.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A stream that is opened on first use, and resumed if its connection breaks.
 pub(crate) struct LoopStream {
@@ -19,12 +27,12 @@ pub(crate) struct LoopStream {
     request: FollowLoopRequest,
     /// The number of responses that have arrived.
     position: AtomicU64,
-    responses: Mutex<Option<Box<Streaming<FollowLoopResponse>>>>,
+    connection: Mutex<Option<LoopConnection>>,
 }
 
 impl LoopStream {
     pub(crate) fn new(sender: u64, request: FollowLoopRequest) -> Self {
-        Self { sender, request, position: AtomicU64::new(0), responses: Mutex::default() }
+        Self { sender, request, position: AtomicU64::new(0), connection: Mutex::default() }
     }
 
     /// Waits for all parts of the next message, which must belong to this phase.
@@ -43,22 +51,47 @@ impl LoopStream {
         }
     }
 
+    /// Leaves the connection to a later loop.
+    pub(crate) fn release(&self, peers: &PeerDirectory) {
+        if let Some(connection) = lock(&self.connection).take() {
+            peers.keep_loop_connection(self.sender, connection);
+        }
+    }
+
     async fn read_part(&self, peers: &PeerDirectory) -> Result<FollowLoopResponse, Status> {
-        // The stream is put back only if it still works.
-        let responses = lock(&self.responses).take();
-        let mut responses = match responses {
-            Some(responses) => responses,
+        // The connection is put back only if it still works.
+        let connection = lock(&self.connection).take();
+        let mut connection = match connection {
+            Some(connection) => connection,
             // Connecting is rare, and its large future would otherwise be copied for every message.
-            None => Box::new(Box::pin(self.open(peers)).await?),
+            None => Box::pin(self.open(peers)).await?,
         };
-        let part = responses.message().await?.ok_or_else(|| Status::unavailable("the stream from the worker was closed"))?;
-        *lock(&self.responses) = Some(responses);
+        let part = read_until(&mut connection, LoopSignal::Unspecified).await?;
+        if part.error_code != 0 {
+            return Err(Status::new(part.error_code.into(), part.error_message));
+        }
+        *lock(&self.connection) = Some(connection);
         self.position.fetch_add(1, Ordering::Relaxed);
         Ok(part)
     }
 
-    async fn open(&self, peers: &PeerDirectory) -> Result<Streaming<FollowLoopResponse>, Status> {
+    async fn open(&self, peers: &PeerDirectory) -> Result<LoopConnection, Status> {
         let request = FollowLoopRequest { position: self.position.load(Ordering::Relaxed), ..self.request.clone() };
-        Ok(peers.connect(self.sender).await?.follow_loop(request).await?.into_inner())
+        let mut connection = peers.take_loop_connection(self.sender).await?;
+        connection.send(request.encode_to_vec().into()).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        read_until(&mut connection, LoopSignal::Start).await?;
+        Ok(connection)
+    }
+}
+
+/// Returns the next response with a signal, and drops those before it.
+async fn read_until(connection: &mut LoopConnection, signal: LoopSignal) -> Result<FollowLoopResponse, Status> {
+    loop {
+        let received = tokio::time::timeout(SILENCE_TIMEOUT, connection.receive()).await;
+        let bytes = received.unwrap_or_else(|timeout| Err(timeout.into())).map_err(|e| Status::unavailable(e.to_string()))?;
+        let response = FollowLoopResponse::decode(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
+        if response.signal() == signal {
+            return Ok(response);
+        }
     }
 }

@@ -8,7 +8,7 @@
 //! | `partial_stream.rs` | the stream on which an owner fetches partials from another worker |
 //! | `peers.rs` | the addresses of other workers, and the connections to them |
 //! | `relay.rs` | fetches a broadcast in pieces from other workers |
-//! | `service.rs` | the gRPC service that other workers call |
+//! | `service.rs` | the service that other workers call |
 
 pub(crate) mod fetch;
 mod held_partials;

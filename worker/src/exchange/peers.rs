@@ -1,11 +1,12 @@
 //! The other workers of the cluster, as the coordinator lists them, and one lazily opened connection to each.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use sheaf_cluster_runtime::connect::{ClusterChannel, ClusterCredentials, ClusterPeers};
+use sheaf_cluster_runtime::connect::{ClusterChannel, ClusterCredentials, ClusterPeers, TransportStream};
+use sheaf_cluster_runtime::direct::DirectConnection;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, peer_service_client::PeerServiceClient};
 use tokio::sync::OnceCell;
@@ -23,6 +24,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two attempts of such a request.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
+pub(super) type LoopConnection = Box<DirectConnection<TransportStream>>;
+
 /// The workers by their numbers, including this one.
 pub(crate) struct PeerDirectory {
     connector: ClusterPeers,
@@ -31,10 +34,14 @@ pub(crate) struct PeerDirectory {
     received_bytes: AtomicU64,
 }
 
+#[derive(Default)]
 struct PeerConnection {
     address: String,
     client: OnceCell<PeerServiceClient<ClusterChannel>>,
     partial_stream: Mutex<Option<PartialStream>>,
+    /// The connections that earlier step loops have left.
+    loop_connections: Mutex<Vec<LoopConnection>>,
+    has_followed_loop: AtomicBool,
     failed_at: Mutex<Option<Instant>>,
 }
 
@@ -48,14 +55,7 @@ impl PeerDirectory {
         let mut peers = lock(&self.peers);
         let mut previous_peers = std::mem::take(&mut *peers);
         for v1::Peer { worker, address } in new_peers {
-            let create = || {
-                Arc::new(PeerConnection {
-                    address,
-                    client: OnceCell::new(),
-                    partial_stream: Mutex::default(),
-                    failed_at: Mutex::default(),
-                })
-            };
+            let create = || Arc::new(PeerConnection { address, ..PeerConnection::default() });
             peers.insert(worker, previous_peers.remove(&worker).unwrap_or_else(create));
         }
     }
@@ -73,6 +73,23 @@ impl PeerDirectory {
             Ok::<_, Status>(client.max_decoding_message_size(MAX_MESSAGE_BYTES))
         };
         peer.client.get_or_try_init(open).await.cloned()
+    }
+
+    /// Returns an idle connection to a worker, or a new one.
+    pub(super) async fn take_loop_connection(&self, worker: u64) -> Result<LoopConnection, Status> {
+        let peer = self.find_member(worker)?;
+        if let Some(connection) = lock(&peer.loop_connections).pop() {
+            return Ok(connection);
+        }
+        let connection = self.connector.open_direct(&peer.address).await?;
+        peer.has_followed_loop.store(true, Ordering::Relaxed);
+        Ok(Box::new(connection))
+    }
+
+    pub(super) fn keep_loop_connection(&self, worker: u64, connection: LoopConnection) {
+        if let Some(peer) = self.find(worker) {
+            lock(&peer.loop_connections).push(connection);
+        }
     }
 
     /// Fetches pieces of a worker's partials, and opens the stream for them if there is none.
@@ -118,7 +135,8 @@ impl PeerDirectory {
             // tonic reports a broken connection with one of these codes, depending on when it broke.
             let is_transport_error =
                 matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal);
-            let was_reached = self.find(worker).is_some_and(|peer| peer.client.initialized());
+            let was_reached =
+                self.find(worker).is_some_and(|peer| peer.client.initialized() || peer.has_followed_loop.load(Ordering::Relaxed));
             let is_first_failure = first_failure.is_none();
             let has_timed_out = first_failure.get_or_insert_with(Instant::now).elapsed() > RECONNECT_TIMEOUT;
             if !is_transport_error || !was_reached || has_timed_out {

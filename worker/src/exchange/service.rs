@@ -1,17 +1,22 @@
-//! The gRPC service through which workers read from each other: pieces of partial results in a reduce-scatter step, the
-//! messages of a step loop, and relayed pieces of large broadcasts.
+//! The service through which workers read from each other. Pieces of partial results in a reduce-scatter step and relayed
+//! pieces of large broadcasts use gRPC, and the messages of a step loop a direct connection.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use prost::Message as _;
+use sheaf_cluster_runtime::direct::DirectConnection;
+use sheaf_cluster_runtime::listen::AcceptedConnection;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::convert::DecodedStage;
 use sheaf_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
-use sheaf_proto::v1::{self, BlockValue};
+use sheaf_proto::v1::{self, BlockValue, FollowLoopResponse, LoopSignal};
+use tokio::time::MissedTickBehavior;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::loop_stream::HEARTBEAT_INTERVAL;
 use super::{ExchangeEndpoint, HeldPartials, WorkerExchange, lock};
 use crate::exchange::value_batches::batch_values;
 use crate::metrics::WorkerMetrics;
@@ -27,13 +32,53 @@ pub(crate) struct ExchangeService {
 
 impl ExchangeEndpoint {
     /// Returns the service for the worker's port.
-    pub(crate) fn create_service(&self, metrics: WorkerMetrics, piece_bytes: usize) -> PeerServiceServer<ExchangeService> {
-        let service = ExchangeService { endpoint: self.clone(), metrics, piece_bytes };
-        PeerServiceServer::new(service).max_encoding_message_size(MAX_MESSAGE_BYTES)
+    pub(crate) fn create_service(&self, metrics: WorkerMetrics, piece_bytes: usize) -> ExchangeService {
+        ExchangeService { endpoint: self.clone(), metrics, piece_bytes }
     }
 }
 
 impl ExchangeService {
+    pub(crate) fn to_grpc_server(&self) -> PeerServiceServer<Self> {
+        PeerServiceServer::new(self.clone()).max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    /// Pushes the messages of the loop that the other worker has last asked for, until the connection breaks.
+    pub(crate) async fn serve_loops(self, mut connection: DirectConnection<AcceptedConnection>) {
+        let signal = |signal: LoopSignal| FollowLoopResponse { signal: signal.into(), ..Default::default() };
+        let mut messages: BoxStream<Result<FollowLoopResponse, Status>> = stream::pending().boxed();
+        let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
+        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let error = loop {
+            let response = tokio::select! {
+                biased;
+                Some(message) = messages.next() => message.unwrap_or_else(|status| {
+                    messages = stream::pending().boxed();
+                    let (error_code, error_message) = (status.code().into(), status.message().to_owned());
+                    FollowLoopResponse { error_code, error_message, ..Default::default() }
+                }),
+                request = connection.receive() => {
+                    let request = match request {
+                        Ok(request) => request,
+                        Err(error) => break error,
+                    };
+                    messages = stream::once(self.clone().follow_loop(request)).try_flatten().boxed();
+                    signal(LoopSignal::Start)
+                }
+                _ = heartbeats.tick() => signal(LoopSignal::Heartbeat),
+            };
+            self.metrics.record_peer_bytes(response.values.iter().map(|value| value.value.len()).sum());
+            if let Err(error) = connection.send(response.encode_to_vec().into()).await {
+                break error;
+            }
+        };
+        tracing::debug!(%error, "the direct connection from another worker has ended");
+    }
+
+    async fn follow_loop(self, request: Bytes) -> Result<BoxStream<'static, Result<FollowLoopResponse, Status>>, Status> {
+        let request = v1::FollowLoopRequest::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok(self.find_stage(request.stage)?.wait_for_outbox(request.step).await?.follow(request.worker, request.position))
+    }
+
     fn find_exchange(&self) -> Result<Arc<WorkerExchange>, Status> {
         lock(&self.endpoint.0).upgrade().ok_or_else(|| Status::unavailable("the worker is not in the cluster"))
     }
@@ -75,7 +120,6 @@ impl ExchangeService {
 #[tonic::async_trait]
 impl PeerService for ExchangeService {
     type FetchPartialsStream = BoxStream<'static, Result<v1::FetchPartialsResponse, Status>>;
-    type FollowLoopStream = BoxStream<'static, Result<v1::FollowLoopResponse, Status>>;
 
     async fn fetch_partials(
         &self,
@@ -88,16 +132,6 @@ impl PeerService for ExchangeService {
         });
         // There is no limit, because a request that waits for its partials must not hold up those of other stages.
         Ok(Response::new(answers.try_buffer_unordered(usize::MAX).try_flatten().boxed()))
-    }
-
-    async fn follow_loop(&self, request: Request<v1::FollowLoopRequest>) -> Result<Response<Self::FollowLoopStream>, Status> {
-        let v1::FollowLoopRequest { stage, step, worker, position } = request.into_inner();
-        let messages = self.find_stage(stage)?.wait_for_outbox(step).await?.follow(worker, position);
-        let metrics = self.metrics.clone();
-        let record = move |message: &v1::FollowLoopResponse| {
-            metrics.record_peer_bytes(message.values.iter().map(|value| value.value.len()).sum());
-        };
-        Ok(Response::new(messages.inspect_ok(record).boxed()))
     }
 
     async fn relay_piece(&self, request: Request<v1::RelayPieceRequest>) -> Result<Response<v1::RelayPieceResponse>, Status> {

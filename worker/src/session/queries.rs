@@ -10,10 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::TryStreamExt as _;
 use sheaf_cluster_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
 use sheaf_cluster_runtime::connect::{
     self, ClusterChannel, ClusterCredentials, ClusterPeers, ConnectionTarget, check_listen_address,
 };
+use sheaf_cluster_runtime::direct::DirectServer;
 use sheaf_cluster_runtime::listen::accept;
 use sheaf_cluster_runtime::memory::MemoryBudget;
 use sheaf_cluster_runtime::tls::ServerTls;
@@ -106,11 +108,15 @@ impl WorkerQueryService {
         });
         let results = MemoryBudget::new(memory_bytes / RESULT_MEMORY_DIVISOR);
         let executor = QueryExecutor::new(executor, peers, Arc::new(QueryMemoryShare { cache: cache.clone(), results }))?;
-        let routes =
-            executor.routes().add_service(resources.exchange.create_service(resources.metrics.clone(), resources.upload_bytes()));
+        let exchange = resources.exchange.create_service(resources.metrics.clone(), resources.upload_bytes());
+        let routes = executor.routes().add_service(exchange.to_grpc_server());
+        let auth = AuthLayer::new(auth);
+        let serve = Box::new(move |connection| drop(tokio::spawn(exchange.clone().serve_loops(connection))));
+        let direct = Arc::new(DirectServer { auth: auth.clone(), serve });
         let server_task = async move {
-            let router = connect::server_builder().layer(AuthLayer::new(auth)).add_routes(routes);
-            if let Err(error) = router.serve_with_incoming(accept(listener, tls)).await {
+            let router = connect::server_builder().layer(auth).add_routes(routes);
+            let connections = accept(listener, tls).map_ok(move |connection| direct.watch(connection));
+            if let Err(error) = router.serve_with_incoming(connections).await {
                 warn!(code = %DiagnosticCode::ServerFailed, %error, "the shuffle server stopped");
             }
         };

@@ -176,6 +176,12 @@ impl LoopRequest {
     }
 }
 
+impl Drop for StepLoop {
+    fn drop(&mut self) {
+        self.streams.values().for_each(|stream| stream.release(&self.request.exchange.peers));
+    }
+}
+
 impl StepLoop {
     /// Takes the replica of the previous loop, or creates one from the encoded state.
     async fn open(

@@ -114,6 +114,14 @@ impl AuthLayer {
         Self { tokens: Some(verifier), ..self }
     }
 
+    /// Checks that a [direct connection](crate::direct) comes from a caller that may fetch the partial results of workers.
+    pub(crate) fn authorize_worker(&self, origin: ConnectionOrigin, secret: tonic::codegen::Bytes) -> Result<(), Status> {
+        let request = http::Request::post("/sheaf.v1.PeerService/FetchPartials").extension(origin);
+        let request = request.header(http::header::AUTHORIZATION, &secret[..]).body(Body::empty());
+        let request = request.map_err(|_| Status::unauthenticated("the secret is malformed"))?;
+        authorize(&self.method, &request).map(drop).inspect_err(|status| drop(self.reject(&request, status.clone())))
+    }
+
     /// Returns the response to a call that is not let through, and logs it unless it is a redirect to the leader.
     fn reject(&self, request: &http::Request<Body>, status: Status) -> http::Response<Body> {
         if status.code() != Code::Unavailable {

@@ -95,7 +95,6 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/sheaf.v1.WorkerService/LeaveQueries", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/InferSchemas", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.PeerService/FetchPartials", MethodAccess::Roles(&[Worker])),
-    ("/sheaf.v1.PeerService/FollowLoop", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.PeerService/RelayPiece", MethodAccess::Roles(&[Worker])),
     // Only these Ballista and Arrow Flight methods are exposed: polling the coordinator for tasks, and fetching shuffle
     // data from workers.

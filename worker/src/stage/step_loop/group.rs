@@ -8,7 +8,6 @@
 //! Each result also says how much time the lease has used on its owner's clock. All members see the same results, so
 //! they stop after the same step.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -24,7 +23,7 @@ use sheaf_learn_core::program::reduce_scatter::{ExchangePlan, OwnerTask};
 use sheaf_learn_core::shared_merger::SharedMerger;
 use sheaf_proto::v1::{BlockValue, FollowLoopResponse, LoopStatus, ShardRange, TimeUsed};
 
-use super::routes::{ExchangeRoutes, HopEdges};
+use super::routes::ExchangeRoutes;
 use super::{LoopError, Replica, StepLoop};
 use crate::compute_result::ComputeResult;
 use crate::error::retryable;
@@ -39,7 +38,7 @@ const MAX_INLINE_BYTES: usize = 256 << 10;
 const PHASES_PER_STEP: u64 = 64;
 
 /// The encoded pieces for each parent in a hop.
-type OutgoingPieces = BTreeMap<usize, Vec<BlockValue>>;
+type OutgoingPieces = Vec<(usize, Vec<BlockValue>)>;
 
 /// A step whose pieces are on their way to the owners.
 pub(super) struct ScatteredStep {
@@ -47,14 +46,14 @@ pub(super) struct ScatteredStep {
     /// The number of partitions, if the algorithm has planned any.
     planned_partitions: Option<usize>,
     routes: ExchangeRoutes,
-    /// The members that own a partition.
-    owners: BTreeSet<usize>,
+    /// The owner of each partition that has a task.
+    owners: Vec<usize>,
     /// Those of them that need partials.
-    merging_owners: BTreeSet<usize>,
+    merging_owners: Vec<usize>,
     /// The tasks of this member's own partitions.
-    tasks: BTreeMap<u32, OwnerTask>,
+    tasks: Vec<(u32, OwnerTask)>,
     /// The merged pieces of each partition that this member has not passed on.
-    sums: BTreeMap<u32, SharedMerger<ErasedPartial>>,
+    sums: Vec<Option<SharedMerger<ErasedPartial>>>,
     /// The messages of the next hop.
     outgoing: OutgoingPieces,
     /// The reservation for the messages of the first hop. Those of later hops are smaller.
@@ -83,14 +82,15 @@ impl StepLoop {
         // algorithm partitions them only if they are large, and then bytes matter more than messages.
         let is_direct = plan.is_some() && program.merge_strategy() == MergeStrategy::Tree;
         let create_routes = if is_direct { ExchangeRoutes::direct } else { ExchangeRoutes::along_trees };
+        let partitions = plan.as_ref().map_or(1, |plan| plan.tasks.len());
         let mut step = ScatteredStep {
             iteration,
             planned_partitions: plan.as_ref().map(|plan| plan.tasks.len()),
             routes: create_routes(self.position, self.request.lease.members.len()),
-            owners: BTreeSet::new(),
-            merging_owners: BTreeSet::new(),
-            tasks: BTreeMap::new(),
-            sums: BTreeMap::new(),
+            owners: Vec::with_capacity(partitions),
+            merging_owners: Vec::with_capacity(partitions),
+            tasks: Vec::new(),
+            sums: Vec::with_capacity(partitions),
             outgoing: OutgoingPieces::new(),
             grant: None,
         };
@@ -100,15 +100,15 @@ impl StepLoop {
             None => (None, vec![Some(OwnerTask { request: Vec::new(), needs_partials: true })]),
         };
         for (partition, task) in (0u32..).zip(tasks) {
+            step.sums.push(task.as_ref().is_some_and(|task| task.needs_partials).then(create_merger));
             let Some(task) = task else { continue };
             let owner = self.find_owner(partition);
-            step.owners.insert(owner);
+            step.owners.push(owner);
             if task.needs_partials {
-                step.merging_owners.insert(owner);
-                step.sums.insert(partition, create_merger());
+                step.merging_owners.push(owner);
             }
             if owner == self.position {
-                step.tasks.insert(partition, task);
+                step.tasks.push((partition, task));
             }
         }
 
@@ -122,15 +122,16 @@ impl StepLoop {
                 (Some(partial), Some(routing)) => self.stage.split_partial(partial, routing)?,
                 (partial, _) => vec![partial],
             };
-            for (partition, sum) in &step.sums {
-                let piece = pieces.get_mut(*partition as usize).and_then(Option::take);
+            for (partition, sum) in step.sums.iter().enumerate() {
+                let Some(sum) = sum else { continue };
+                let piece = pieces.get_mut(partition).and_then(Option::take);
                 sum.insert(shards.clone(), piece, |left, right| program.merge(left, right))?;
             }
         }
 
         self.encode_hop(&mut step, 0);
         // This is cached memory, because other operations would wait for working memory to be released.
-        let bytes = step.outgoing.values().map(|pieces| count_bytes(pieces) as u64).sum();
+        let bytes = step.outgoing.iter().map(|(_, pieces)| count_bytes(pieces) as u64).sum();
         step.grant = self.runner.resources().cache.reserve_with_eviction(bytes);
         Ok(step)
     }
@@ -143,20 +144,23 @@ impl StepLoop {
 
     /// Moves the sums that leave this member in a hop into the outgoing messages.
     fn encode_hop(&self, step: &mut ScatteredStep, hop: u32) {
-        let mut pieces = Vec::new();
-        for (parent, owners) in step.routes.list_parents(hop, &step.merging_owners) {
-            // The parent waits for a message even from a member without shards.
-            step.outgoing.insert(parent, Vec::new());
-            for (partition, sum) in step.sums.extract_if(.., |partition, _| owners.contains(&self.find_owner(*partition))) {
-                pieces.extend(sum.into_partials().into_iter().map(|(shards, piece)| (parent, partition, shards, piece)));
+        let mut pieces = Vec::with_capacity(step.sums.len());
+        // A parent waits for a message even from a member without shards.
+        step.outgoing = step.routes.list_parents(hop, &step.merging_owners).map(|parent| (parent, Vec::new())).collect();
+        for (partition, sum) in (0u32..).zip(&mut step.sums) {
+            let parent = step.routes.find_parent(hop, self.find_owner(partition));
+            if let Some(message) = step.outgoing.iter().position(|(receiver, _)| Some(*receiver) == parent)
+                && let Some(sum) = sum.take()
+            {
+                pieces.extend(sum.into_partials().into_iter().map(|(shards, piece)| (message, partition, shards, piece)));
             }
         }
-        let encoded = map_in_pool(pieces, /* is_large */ true, |(parent, partition, shards, piece)| {
+        let encoded = map_in_pool(pieces, /* is_large */ true, |(message, partition, shards, piece)| {
             let range = Some(ShardRange { start: shards.start, end: shards.end });
-            (parent, BlockValue { range, ..label_value(partition, piece.map(ErasedPartial::into_bytes)) })
+            (message, BlockValue { range, ..label_value(partition, piece.map(ErasedPartial::into_bytes)) })
         });
-        for (parent, piece) in encoded {
-            step.outgoing.entry(parent).or_default().push(piece);
+        for (message, piece) in encoded {
+            step.outgoing[message].1.push(piece);
         }
     }
 
@@ -198,12 +202,17 @@ impl StepLoop {
         let first_result_phase = first_phase + u64::from(hops);
         for (phase, hop) in (first_result_phase..).zip((0..hops).rev()) {
             hold_at_hop(phase).await?;
-            for (child, owners) in routes.list_children(hop, &owners) {
-                let is_due = |result: &&BlockValue| result.partition.is_some_and(|part| owners.contains(&self.find_owner(part)));
+            for child in routes.list_children(hop, &owners) {
+                let is_due = |result: &&BlockValue| {
+                    result.partition.is_some_and(|part| routes.is_child(hop, self.find_owner(part), child))
+                };
                 let values = gathered.results.iter().filter(is_due).cloned().collect();
-                self.send(child, FollowLoopResponse { values, has_more: false, phase, time_used: gathered.time_used.into() });
+                self.send(
+                    child,
+                    FollowLoopResponse { values, phase, time_used: gathered.time_used.into(), ..Default::default() },
+                );
             }
-            for message in self.receive(routes.list_parents(hop, &owners), phase).await? {
+            for message in self.receive(routes.list_parents(hop, &owners).collect(), phase).await? {
                 gathered.time_used = gathered.time_used.max(message.time_used());
                 gathered.results.extend(message.values);
             }
@@ -223,7 +232,7 @@ impl StepLoop {
         for (parent, values) in std::mem::take(&mut step.outgoing) {
             self.send(parent, FollowLoopResponse { values, phase, ..Default::default() });
         }
-        let messages = self.receive(step.routes.list_children(hop, &step.merging_owners), phase).await?;
+        let messages = self.receive(step.routes.list_children(hop, &step.merging_owners).collect(), phase).await?;
         Ok(messages.into_iter().flat_map(|message| message.values).collect())
     }
 
@@ -234,13 +243,13 @@ impl StepLoop {
     }
 
     /// Waits for the message of each of the neighbors.
-    async fn receive(&self, neighbors: HopEdges, phase: u64) -> Result<Vec<FollowLoopResponse>, LoopError> {
+    async fn receive(&self, neighbors: Vec<usize>, phase: u64) -> Result<Vec<FollowLoopResponse>, LoopError> {
         let receive = |position: usize| async move {
             let worker = self.request.lease.members[position].worker;
             let message = self.streams[&worker].receive(&self.request.exchange.peers, phase).await;
             message.map_err(|status| LoopError::Step(retryable(&format!("read from worker {worker}: {}", status.message()))))
         };
-        try_join_all(neighbors.into_keys().map(receive)).await
+        try_join_all(neighbors.into_iter().map(receive)).await
     }
 
     /// Adds received pieces to the sums of their partitions.
@@ -249,7 +258,8 @@ impl StepLoop {
         let sums = &step.sums;
         let is_large = count_bytes(&pieces) >= MIN_PARALLEL_BYTES;
         let outcomes = map_in_pool(pieces, is_large, |piece| {
-            let sum = piece.partition.and_then(|partition| sums.get(&partition)).ok_or_else(mislabeled_error)?;
+            let sum =
+                piece.partition.and_then(|partition| sums.get(partition as usize)?.as_ref()).ok_or_else(mislabeled_error)?;
             let ShardRange { start, end } = piece.range.ok_or_else(mislabeled_error)?;
             let partial = piece.present.then(|| program.decode_partial(&piece.value)).transpose()?;
             Ok(sum.insert(start..end, partial, |left, right| program.merge(left, right))?)
@@ -271,7 +281,7 @@ impl StepLoop {
         let algorithm = self.stage.program().as_reduce_scatter().filter(|_| step.planned_partitions.is_some());
         let mut results = Vec::new();
         for (partition, task) in step.tasks {
-            let total = step.sums.get(&partition).map(SharedMerger::take_total).transpose()?.flatten();
+            let total = step.sums[partition as usize].as_ref().map(SharedMerger::take_total).transpose()?.flatten();
             let result = match algorithm {
                 Some(algorithm) => {
                     let (cache, grant) = replica.owner_caches.entry(partition).or_default();

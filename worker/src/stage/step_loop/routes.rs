@@ -8,8 +8,6 @@
 //! In one hop, a member has the same k - 1 neighbors in the trees of all owners. It sends one message to each, so a step
 //! of n members takes at most 2 (k - 1) n log_k(n) messages. Members are identified by their positions in the lease.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 /// With 16 members, this takes 4 hops and 192 messages. A radix of 2 takes 8 hops and 128 messages, and sending directly
 /// takes 2 hops and 480 messages.
 const RADIX: usize = 4;
@@ -21,9 +19,6 @@ pub(super) struct ExchangeRoutes {
     member_count: usize,
     radix: usize,
 }
-
-/// For each neighbor in a hop, the owners in whose trees the edge lies.
-pub(super) type HopEdges = BTreeMap<usize, BTreeSet<usize>>;
 
 impl ExchangeRoutes {
     /// Returns the routes that merge pieces on their way.
@@ -41,34 +36,32 @@ impl ExchangeRoutes {
         (self.member_count - 1).max(1).ilog(self.radix) + 1
     }
 
-    /// Returns the edges that lead toward the owners in a hop.
-    pub fn list_parents(&self, hop: u32, owners: &BTreeSet<usize>) -> HopEdges {
+    /// Returns the member to which this one sends its sum for an owner in a hop.
+    pub fn find_parent(&self, hop: u32, owner: usize) -> Option<usize> {
         let stride = self.radix.pow(hop);
-        let mut edges = HopEdges::new();
-        for &owner in owners {
-            let offset = self.measure_distance(owner) % (stride * self.radix);
-            if offset != 0 && offset.is_multiple_of(stride) {
-                edges.entry((self.member + offset) % self.member_count).or_default().insert(owner);
-            }
-        }
-        edges
+        let offset = self.measure_distance(owner) % (stride * self.radix);
+        (offset != 0 && offset.is_multiple_of(stride)).then(|| (self.member + offset) % self.member_count)
     }
 
-    /// Returns the edges that lead away from the owners in a hop.
-    pub fn list_children(&self, hop: u32, owners: &BTreeSet<usize>) -> HopEdges {
-        let stride = self.radix.pow(hop);
-        let mut edges = HopEdges::new();
-        for &owner in owners {
-            let distance = self.measure_distance(owner);
-            if !distance.is_multiple_of(stride * self.radix) {
-                continue;
-            }
-            let offsets = (1..self.radix).map(|digit| digit * stride);
-            for offset in offsets.take_while(|offset| distance + offset < self.member_count) {
-                edges.entry((self.member + self.member_count - offset) % self.member_count).or_default().insert(owner);
-            }
-        }
-        edges
+    /// Returns whether another member sends its sum for an owner to this one in a hop.
+    pub fn is_child(&self, hop: u32, owner: usize, member: usize) -> bool {
+        Self { member, ..*self }.find_parent(hop, owner) == Some(self.member)
+    }
+
+    /// Returns the neighbors toward any of the owners in a hop.
+    pub fn list_parents(self, hop: u32, owners: &[usize]) -> impl Iterator<Item = usize> {
+        let neighbors = self.list_offsets(hop).map(move |offset| (self.member + offset) % self.member_count);
+        neighbors.filter(move |member| owners.iter().any(|owner| self.find_parent(hop, *owner) == Some(*member)))
+    }
+
+    /// Returns the neighbors away from any of the owners in a hop.
+    pub fn list_children(self, hop: u32, owners: &[usize]) -> impl Iterator<Item = usize> {
+        let neighbors = self.list_offsets(hop).map(move |offset| (self.member + self.member_count - offset) % self.member_count);
+        neighbors.filter(move |member| owners.iter().any(|owner| self.is_child(hop, *owner, *member)))
+    }
+
+    fn list_offsets(self, hop: u32) -> impl Iterator<Item = usize> {
+        (1..self.radix).map(move |digit| digit * self.radix.pow(hop)).take_while(move |offset| *offset < self.member_count)
     }
 
     fn measure_distance(&self, owner: usize) -> usize {
@@ -78,10 +71,12 @@ impl ExchangeRoutes {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     /// Sums a piece of every member for every owner, and returns the number of messages. The results take as many.
-    fn simulate_reduction(routes: &[ExchangeRoutes], owners: &BTreeSet<usize>) -> usize {
+    fn simulate_reduction(routes: &[ExchangeRoutes], owners: &[usize]) -> usize {
         let own_pieces = |member: usize| owners.iter().map(|owner| (*owner, vec![member])).collect();
         let mut sums: Vec<BTreeMap<usize, Vec<usize>>> = (0..routes.len()).map(own_pieces).collect();
         let mut messages = 0;
@@ -89,15 +84,17 @@ mod tests {
             // All members send before any of them receives.
             let mut inboxes = vec![BTreeMap::new(); routes.len()];
             for (member, route) in routes.iter().enumerate() {
-                for (parent, owners) in route.list_parents(hop, owners) {
-                    let pieces: BTreeMap<_, _> = owners.iter().filter_map(|owner| sums[member].remove_entry(owner)).collect();
+                for parent in route.list_parents(hop, owners) {
+                    let leaving = owners.iter().filter(|owner| route.find_parent(hop, **owner) == Some(parent));
+                    let pieces: BTreeMap<_, _> = leaving.filter_map(|owner| sums[member].remove_entry(owner)).collect();
                     inboxes[parent].insert(member, pieces);
                     messages += 1;
                 }
             }
             for (member, inbox) in inboxes.into_iter().enumerate() {
-                let received: HopEdges = inbox.iter().map(|(child, pieces)| (*child, pieces.keys().copied().collect())).collect();
-                assert_eq!(received, routes[member].list_children(hop, owners), "member {member} in hop {hop}");
+                let mut children: Vec<usize> = routes[member].list_children(hop, owners).collect();
+                children.sort_unstable();
+                assert!(inbox.keys().eq(&children), "member {member} in hop {hop}");
                 for (owner, pieces) in inbox.into_values().flatten() {
                     sums[member].entry(owner).or_default().extend(pieces);
                 }
@@ -114,7 +111,7 @@ mod tests {
 
     fn count_step_messages(member_count: usize, owners: impl Iterator<Item = usize>) -> usize {
         let routes: Vec<_> = (0..member_count).map(|member| ExchangeRoutes::along_trees(member, member_count)).collect();
-        2 * simulate_reduction(&routes, &owners.collect())
+        2 * simulate_reduction(&routes, &owners.collect::<Vec<_>>())
     }
 
     #[test]
@@ -125,7 +122,7 @@ mod tests {
             }
             let direct: Vec<_> = (0..count).map(|member| ExchangeRoutes::direct(member, count)).collect();
             assert_eq!(direct[0].count_hops(), 1);
-            assert_eq!(simulate_reduction(&direct, &(0..count).collect()), count * (count - 1));
+            assert_eq!(simulate_reduction(&direct, &Vec::from_iter(0..count)), count * (count - 1));
         }
     }
 
