@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use prost::Message as _;
@@ -48,6 +48,7 @@ impl ExchangeService {
         let mut messages: BoxStream<Result<FollowLoopResponse, Status>> = stream::pending().boxed();
         let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut buffer = BytesMut::new();
         let error = loop {
             let response = tokio::select! {
                 biased;
@@ -67,7 +68,9 @@ impl ExchangeService {
                 _ = heartbeats.tick() => signal(LoopSignal::Heartbeat),
             };
             self.metrics.record_peer_bytes(response.values.iter().map(|value| value.value.len()).sum());
-            if let Err(error) = connection.send(response.encode_to_vec().into()).await {
+            buffer.reserve(response.encoded_len());
+            response.encode(&mut buffer).expect("the buffer can grow");
+            if let Err(error) = connection.send(buffer.split().freeze()).await {
                 break error;
             }
         };

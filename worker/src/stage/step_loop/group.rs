@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use sheaf_cluster_runtime::hold;
 use sheaf_cluster_runtime::memory::MemoryGrant;
 use sheaf_errors::ExecutionError;
@@ -242,14 +241,17 @@ impl StepLoop {
         self.outbox.send(self.request.lease.members[position].worker, message, resources.upload_bytes());
     }
 
-    /// Waits for the message of each of the neighbors.
+    /// Waits for the message of each of the neighbors. Taking one after another wakes this task less often, and the
+    /// neighbors of different members come in different orders.
     async fn receive(&self, neighbors: Vec<usize>, phase: u64) -> Result<Vec<FollowLoopResponse>, LoopError> {
-        let receive = |position: usize| async move {
+        let mut messages = Vec::with_capacity(neighbors.len());
+        for position in neighbors {
             let worker = self.request.lease.members[position].worker;
             let message = self.streams[&worker].receive(&self.request.exchange.peers, phase).await;
-            message.map_err(|status| LoopError::Step(retryable(&format!("read from worker {worker}: {}", status.message()))))
-        };
-        try_join_all(neighbors.into_iter().map(receive)).await
+            let describe = |status: tonic::Status| retryable(&format!("read from worker {worker}: {}", status.message()));
+            messages.push(message.map_err(|status| LoopError::Step(describe(status)))?);
+        }
+        Ok(messages)
     }
 
     /// Adds received pieces to the sums of their partitions.
