@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use sheaf_cluster_runtime::auth::{MethodAccess, PeerRole, find_access};
 use sheaf_cluster_runtime::connect::{
-    ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect, connect_for_enrollment, join,
+    ClusterChannel, ClusterCredentials, ClusterPeers, ConnectError, ConnectionTarget, connect, connect_for_enrollment, join,
 };
 use sheaf_cluster_runtime::pki::{CertificateAuthority, JoinToken};
 use sheaf_cluster_runtime::secret::ClusterSecret;
@@ -117,7 +117,7 @@ fn a_worker_serves_partials_only_to_workers() {
     cluster.allow_warnings(&[DiagnosticCode::CallRejected]);
     cluster.wait_joined(2);
     let methods: Vec<&str> = every_method().into_iter().filter(|method| method.starts_with(PEER_SERVICE)).collect();
-    assert_eq!(methods.len(), 3);
+    assert_eq!(methods.len(), 2);
     let callers = [
         (cluster.derive_secret(PeerRole::Worker), true),
         (cluster.derive_secret(PeerRole::Client), false),
@@ -125,6 +125,8 @@ fn a_worker_serves_partials_only_to_workers() {
     ];
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         for (secret, is_allowed) in callers {
+            let direct = ClusterPeers::for_worker(ClusterCredentials::Secret(secret.clone())).open_direct(&address).await;
+            assert_eq!(direct.is_ok(), is_allowed, "a direct connection");
             let channel =
                 connect(&ConnectionTarget { address: address.clone(), credentials: ClusterCredentials::Secret(secret) })
                     .await

@@ -6,6 +6,7 @@
 //! * `address_list` parses addresses and comma-separated lists of them.
 //! * `channel` gives the channels to one server and to the leader a common type.
 //! * `dial` opens one connection: DNS, TCP, TLS, and the server's first bytes.
+//! * `direct` carries the messages of step loops, without HTTP/2.
 //! * `discovery` probes a list of coordinators for the leader, and follows leader hints.
 //! * `enrollment` exchanges a join token for a certificate, stores the certificate and renews it.
 //! * `failover` retries a client's calls when the leader changes.
@@ -16,6 +17,7 @@
 mod address_list;
 mod channel;
 mod dial;
+pub mod direct;
 mod discovery;
 mod enrollment;
 mod failover;

@@ -7,7 +7,6 @@ pub mod auth;
 pub mod broadcast;
 pub mod compatibility;
 pub mod connect;
-pub mod direct;
 pub mod hold;
 pub mod http_server;
 pub mod leader;

@@ -3,6 +3,8 @@
 //! It limits the number of connections and of concurrent handshakes, times out slow handshakes, reads the peer's
 //! identity from its certificate, and closes connections whose certificate has expired.
 
+mod direct_server;
+
 use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
@@ -24,6 +26,7 @@ use tracing::{debug, warn};
 use crate::auth::{ConnectionExpiry, ConnectionOrigin, LogDecision, LogRateLimiter};
 use crate::connect::TransportStream;
 use crate::tls::{CertificateInfo, ServerTls};
+pub use direct_server::{DirectServer, WatchedConnection};
 
 /// The maximum number of open connections. Further ones wait in the kernel's accept queue.
 const MAX_CONNECTIONS: usize = 4096;

@@ -37,7 +37,7 @@ use sheaf_sql_operators::workarounds::reset_equivalence_properties::ResetEquival
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::bundles::{BatchLayout, BundleExec};
 
-use crate::scheduler::query_directory::QueryDirectory;
+use crate::query_directory::QueryDirectory;
 use crate::shuffle::block_sizes::find_span;
 use crate::summary::{ApplySummaryExec, KeySummary, SummarizeExec, SummaryUse};
 use crate::workarounds::deep_plans::PieceConverter;

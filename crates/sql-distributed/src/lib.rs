@@ -11,7 +11,7 @@
 //! * `config` and `tuning` hold the session settings shared by planners, the scheduler and executors.
 //! * `planning` selects join strategies, parallelism and batch sizes from estimated sizes.
 //! * `stages` cuts a plan into stages that adapt to measured sizes, with the Bloom filters and samples of `summary`.
-//! * `codec` serializes plans.
+//! * `codec` serializes plans, and finds the measured sizes of their queries in `query_directory`.
 //! * `scheduler` is the coordinator's side: membership, submission, placement, further attempts of tasks, and progress.
 //! * `executor` and `task_memory` are a worker's side: polling, cancellation and memory.
 //! * `protocol` has what the two sides exchange beyond Ballista's messages, such as the errors of tasks.
@@ -30,9 +30,11 @@
 mod codec;
 mod config;
 mod executor;
+mod executor_metadata;
 mod message_limit;
 mod planning;
 mod protocol;
+mod query_directory;
 mod runner;
 mod scheduler;
 mod scheduler_handle;

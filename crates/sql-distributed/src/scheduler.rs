@@ -5,11 +5,10 @@
 
 mod placement;
 pub(crate) mod progress;
-pub(crate) mod query_directory;
 mod query_ids;
 pub(crate) mod scheduler_auth;
 pub(crate) mod skipped_stages;
-pub(crate) mod task_attempts;
+mod task_attempts;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -48,6 +47,7 @@ use super::config;
 use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::protocol::stage_metrics::ReportedMetrics;
 use crate::protocol::task_failure::{FailureCause, TaskFailure, convert_planning_error, parse_reported_error};
+use crate::query_directory::QueryDirectory;
 use crate::scheduler_handle::SchedulerHandle;
 use crate::shuffle::file::ShuffleFileId;
 use crate::shuffle::replication::{ShuffleReplicas, find_start_time};
@@ -57,7 +57,6 @@ use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
 use placement::TaskPlacement;
 use progress::graph::task_rows;
 use progress::{QueryProgressTracker, StageState};
-use query_directory::QueryDirectory;
 use query_ids::QueryIdGenerator;
 use scheduler_auth::{ExcludedExecutors, GuardedScheduler, QueryWorker, QueryWorkerRegistry, RegisteredWorker};
 use task_attempts::TaskAttempts;

@@ -1,4 +1,4 @@
-//! The [direct connection](sheaf_cluster_runtime::direct) on which a member of a step loop receives the messages of one
+//! The [direct connection](sheaf_cluster_runtime::connect::direct) on which a member of a step loop receives the messages of one
 //! other member.
 //!
 //! All members know from the plan of a step who sends to whom. The loop therefore reads the connection itself when a

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use sheaf_cluster_runtime::connect::direct::DirectConnection;
 use sheaf_cluster_runtime::connect::{ClusterChannel, ClusterCredentials, ClusterPeers, TransportStream};
-use sheaf_cluster_runtime::direct::DirectConnection;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, peer_service_client::PeerServiceClient};
 use tokio::sync::OnceCell;

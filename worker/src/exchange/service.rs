@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use prost::Message as _;
-use sheaf_cluster_runtime::direct::DirectConnection;
+use sheaf_cluster_runtime::connect::direct::DirectConnection;
 use sheaf_cluster_runtime::listen::AcceptedConnection;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::convert::DecodedStage;

@@ -15,8 +15,7 @@ use sheaf_cluster_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
 use sheaf_cluster_runtime::connect::{
     self, ClusterChannel, ClusterCredentials, ClusterPeers, ConnectionTarget, check_listen_address,
 };
-use sheaf_cluster_runtime::direct::DirectServer;
-use sheaf_cluster_runtime::listen::accept;
+use sheaf_cluster_runtime::listen::{DirectServer, accept};
 use sheaf_cluster_runtime::memory::MemoryBudget;
 use sheaf_cluster_runtime::tls::ServerTls;
 use sheaf_errors::DiagnosticCode;

@@ -114,7 +114,7 @@ impl AuthLayer {
         Self { tokens: Some(verifier), ..self }
     }
 
-    /// Checks that a [direct connection](crate::direct) comes from a caller that may fetch the partial results of workers.
+    /// Checks that a [direct connection](crate::connect::direct) comes from a caller that may fetch the partial results of workers.
     pub(crate) fn authorize_worker(&self, origin: ConnectionOrigin, secret: tonic::codegen::Bytes) -> Result<(), Status> {
         let request = http::Request::post("/sheaf.v1.PeerService/FetchPartials").extension(origin);
         let request = request.header(http::header::AUTHORIZATION, &secret[..]).body(Body::empty());

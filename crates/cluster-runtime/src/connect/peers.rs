@@ -5,11 +5,11 @@ use tonic::Status;
 use tonic::codegen::Bytes;
 use tonic::service::interceptor::InterceptedService;
 
+use super::direct::{self, DirectConnection};
 use super::{
     ClusterChannel, ClusterCredentials, ConnectError, TransportStream, WORKER_KEEP_ALIVE_TIMEOUT, create_peer_dialer,
     open_channel,
 };
-use crate::direct::{self, DirectConnection};
 use crate::role::PeerRole;
 
 /// Opens connections to the workers of a cluster.
@@ -42,7 +42,7 @@ impl ClusterPeers {
         Ok(InterceptedService::new(channel, interceptor))
     }
 
-    /// Opens a [direct connection](crate::direct) to the worker at `HOST:PORT`.
+    /// Opens a [direct connection](crate::connect::direct) to the worker at `HOST:PORT`.
     pub async fn open_direct(&self, address: &str) -> Result<DirectConnection<TransportStream>, Status> {
         let (dialer, interceptor) = create_peer_dialer(address, &self.credentials).map_err(describe_worker_error)?;
         let stream = dialer.dial().await.map_err(describe_worker_error)?.into_inner();

@@ -65,7 +65,7 @@ fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>
         bucket: bucket.to_owned(),
         service,
         region: read(AmazonS3ConfigKey::Region).unwrap_or_default(),
-        connector: RetryingConnector::new(environment)?,
+        connector: Box::new(RetryingConnector::new(environment)?),
         options: add_ca_bundle(client_options(allow_http), environment)?,
         client: OnceLock::new(),
     };

@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use object_store::ClientOptions;
 use object_store::aws::{AmazonS3, AwsAuthorizer};
-use object_store::client::{HttpClient, HttpConnector as _, HttpRequest, HttpRequestBody};
+use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody};
 use object_store::path::Path;
 use object_store::signer::Signer as _;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
-
-use super::retry::RetryingConnector;
 
 const KEY_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_');
 
@@ -24,7 +22,7 @@ pub(super) struct PartCopier {
     /// The endpoint without the bucket, or `None` for AWS.
     pub(super) service: Option<String>,
     pub(super) region: String,
-    pub(super) connector: RetryingConnector,
+    pub(super) connector: Box<dyn HttpConnector>,
     pub(super) options: ClientOptions,
     /// Most processes never need it, and loading its certificates takes time.
     pub(super) client: OnceLock<HttpClient>,

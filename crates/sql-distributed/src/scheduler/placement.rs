@@ -21,9 +21,10 @@ use ballista_scheduler::state::task_manager::JobInfoCache;
 use datafusion::common::{DataFusionError, Result};
 use sheaf_cluster_scheduler::{WorkerCapabilities, WorkerRequirement};
 
+use crate::executor_metadata::placeholder_metadata;
 use crate::protocol::spare_slots::LONG_TASK_TIME;
 use crate::scheduler::skipped_stages::complete_skipped_stages;
-use crate::scheduler::task_attempts::{TaskAttempts, placeholder_metadata};
+use crate::scheduler::task_attempts::TaskAttempts;
 
 /// The capabilities of the workers by executor ID, as a task distribution policy.
 #[derive(Debug, Default)]

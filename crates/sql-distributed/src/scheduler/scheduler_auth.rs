@@ -28,8 +28,8 @@ use tonic::{Request, Response};
 use crate::protocol::idle_polling::IDLE_HEADER;
 use crate::protocol::stage_metrics::ReportedMetrics;
 use crate::protocol::task_failure::{FailureCause, TaskFailure, parse_reported_error};
+use crate::query_directory::record_block_sizes;
 use crate::scheduler::placement::{TaskPlacement, find_requirement};
-use crate::scheduler::query_directory::record_block_sizes;
 use crate::scheduler::task_attempts::{TaskAttempts, describe_worker};
 use crate::scheduler_handle::SchedulerHandle;
 

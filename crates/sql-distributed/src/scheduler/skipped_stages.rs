@@ -6,7 +6,7 @@ use ballista_scheduler::state::execution_graph::{ExecutionGraphBox, create_task_
 use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 use datafusion::physical_plan::empty::EmptyExec;
 
-use super::task_attempts::placeholder_metadata;
+use crate::executor_metadata::placeholder_metadata;
 
 /// Returns whether a stage has no rows. The last stage always runs, because only Ballista can end a query.
 pub(crate) fn is_skipped(stage: &ExecutionStage) -> bool {

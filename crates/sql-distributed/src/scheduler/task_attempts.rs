@@ -10,11 +10,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ballista_core::serde::protobuf::task_status::Status;
 use ballista_core::serde::protobuf::{FailedTask, ResultLost, TaskStatus, failed_task};
-use ballista_core::serde::scheduler::{ExecutorMetadata, ExecutorOperatingSystemSpecification, ExecutorSpecification, TaskKey};
+use ballista_core::serde::scheduler::TaskKey;
 use ballista_scheduler::state::execution_graph::{ExecutionGraphBox, TaskDescription, create_task_info};
 use ballista_scheduler::state::execution_stage::{ExecutionStage, RunningStage, TaskInfo};
 use sheaf_errors::DiagnosticCode;
 
+use crate::executor_metadata::placeholder_metadata;
 use crate::scheduler::progress::QueryProgressTracker;
 
 /// The number of lost workers at which a task fails its query, as with Spark's `spark.task.maxFailures`.
@@ -226,16 +227,4 @@ fn withdraw(graph: &mut ExecutionGraphBox, task: TaskId) -> Option<&mut RunningS
         stage.task_failure_numbers[partition] -= 1;
     }
     Some(stage)
-}
-
-/// Returns executor metadata with only the ID set.
-pub(crate) fn placeholder_metadata(executor_id: &str) -> ExecutorMetadata {
-    ExecutorMetadata {
-        id: executor_id.to_owned(),
-        host: String::new(),
-        port: 0,
-        grpc_port: 0,
-        specification: ExecutorSpecification::default(),
-        os_info: ExecutorOperatingSystemSpecification::default(),
-    }
 }

@@ -16,7 +16,7 @@ use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::physical_plan::ExecutionPlan;
 use sheaf_sql_core::traversal::TreeTraversal;
 
-use crate::scheduler::task_attempts::placeholder_metadata;
+use crate::executor_metadata::placeholder_metadata;
 
 /// The exact rows of a block in the upper 40 bits, and its bytes as the upper 24 bits of an `f32`.
 #[derive(Debug, Clone, Copy, Default)]

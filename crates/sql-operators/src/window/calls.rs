@@ -20,7 +20,7 @@ use sheaf_sql_functions::workarounds::window_ignore_nulls::FlaggedWindowFunc;
 use super::column_groups::{ColumnGroup, intern};
 use super::frames::{Frame, FrameEdge, RangeOrder};
 use super::positional::{Ranking, ValueChoice};
-use super::ranges::RangeSizes;
+use super::range_state::RangeSizes;
 
 /// The window functions that one operator computes.
 #[derive(Debug, Clone, Default)]

@@ -16,21 +16,13 @@ use arrow::compute::{SortOptions, lexsort_to_indices, take_record_batch};
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
-use serde::{Deserialize, Serialize};
 
 use super::column_groups::KeyRuns;
-use super::ranges::RangeWindow;
+use super::range_calls::RangeWindow;
+use super::range_state::EarlierRows;
 use super::resources::WindowResources;
 use super::stream::CallEvaluator;
 use crate::shuffle::key_summaries::find_partition_labels;
-
-/// The rows of one task that precede a range in its first window partition, and are not copied.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct EarlierRows {
-    pub(super) count: usize,
-    /// The index and the state of each running aggregate.
-    pub(super) states: Vec<(usize, Vec<u8>)>,
-}
 
 /// Compares the rows of two batches.
 type Comparison = Box<dyn Fn(usize, usize) -> Ordering>;

@@ -24,6 +24,8 @@ mod multiset;
 mod order_statistics;
 mod positional;
 mod range_aggregates;
+mod range_calls;
+mod range_state;
 pub mod ranges;
 mod reach;
 mod resources;

@@ -8,80 +8,27 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
-use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Result, internal_datafusion_err, internal_err};
+use datafusion::common::{Result, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::window::WindowExpr;
-use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr};
-use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
-use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
-use serde::{Deserialize, Serialize};
 use sheaf_sql_core::unary;
 use sheaf_sql_core::unary::unknown_partitioning;
 use tokio::sync::OnceCell;
 
 use super::calls::WindowSpec;
 use super::context::{ContextWriter, choose_bounds};
-use super::reach::FrameReach;
+pub use super::range_calls::RangeWindow;
+pub use super::range_state::RangeSizes;
 use super::resources::WindowResources;
 use super::stream::sliding_window_stream;
 
 type PlanRef = Arc<dyn ExecutionPlan>;
-
-/// Window calls that can be computed in ranges, and the keys that decide a row's range.
-#[derive(Debug, Clone)]
-pub struct RangeWindow {
-    /// The serializable form: DataFusion's window operator, over a sort by the keys, over no rows.
-    template: PlanRef,
-    pub(super) windows: Arc<WindowSpec>,
-    pub(super) keys: LexOrdering,
-    pub(super) reach: FrameReach,
-}
-
-impl RangeWindow {
-    /// Returns `None` if a call needs more than a bounded context. `keys` must not separate peers.
-    pub fn try_new(calls: Vec<Arc<dyn WindowExpr>>, keys: LexOrdering, input: SchemaRef) -> Result<Option<Self>> {
-        let Some(windows) = WindowSpec::from_window_exprs(&calls, &input) else { return Ok(None) };
-        let Some(reach) = FrameReach::find(&windows) else { return Ok(None) };
-        let sorted = Arc::new(SortExec::new(keys.clone(), Arc::new(EmptyExec::new(input))));
-        let template = Arc::new(WindowAggExec::try_new(calls, sorted, /* can_repartition */ true)?);
-        Ok(Some(Self { template, windows: Arc::new(windows), keys, reach }))
-    }
-
-    /// Returns the plan that stands for these calls in a serialized stage.
-    pub fn template(&self) -> &PlanRef {
-        &self.template
-    }
-
-    /// The inverse of [`Self::template`].
-    pub fn from_template(template: &PlanRef) -> Result<Self> {
-        let invalid = || internal_datafusion_err!("a window cannot be computed in ranges after its serialization");
-        let window = template.downcast_ref::<WindowAggExec>().ok_or_else(invalid)?;
-        let sort = window.input().downcast_ref::<SortExec>().ok_or_else(invalid)?;
-        Self::try_new(window.window_expr().to_vec(), sort.expr().clone(), sort.schema())?.ok_or_else(invalid)
-    }
-
-    /// Returns whether the ranges need nothing of each other but their numbers of rows.
-    pub fn is_global_ranking(&self) -> bool {
-        self.windows.partition_by.is_empty() && self.reach.has_only_rankings
-    }
-
-    /// Returns the number of rows that each task adds to each range, apart from those of `RANGE` frames.
-    pub fn count_context_rows(&self) -> usize {
-        if self.is_global_ranking() { 0 } else { self.reach.preceding_rows + self.reach.following_rows }
-    }
-
-    pub(super) fn result_fields(&self) -> Vec<FieldRef> {
-        let schema = self.template.schema();
-        schema.fields()[schema.fields().len() - self.windows.calls.len()..].to_vec()
-    }
-}
 
 fn create_properties(input: &PlanRef, schema: SchemaRef) -> Arc<PlanProperties> {
     let current = input.properties();
@@ -169,15 +116,6 @@ impl ExecutionPlan for WindowContextExec {
     }
 }
 
-/// The measured numbers of rows that a window over ranges needs.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct RangeSizes {
-    /// The rows of all ranges, without their context.
-    pub total_rows: usize,
-    /// For a [global ranking](RangeWindow::is_global_ranking), the label of each range and the rows before it.
-    pub offsets: Vec<(u32, usize)>,
-}
-
 /// Computes window calls for the own rows of a range. The last column of its sorted input is not part of the output. It
 /// is the label for a global ranking, and otherwise the context.
 #[derive(Debug, Clone)]
@@ -194,7 +132,7 @@ pub struct RangeWindowExec {
 impl RangeWindowExec {
     /// Creates the operator.
     pub fn new(input: PlanRef, window: RangeWindow, sizes: Arc<RangeSizes>) -> Self {
-        let properties = create_properties(&input, window.template.schema());
+        let properties = create_properties(&input, window.template().schema());
         Self { input, window, sizes, properties, metrics: ExecutionPlanMetricsSet::new() }
     }
 

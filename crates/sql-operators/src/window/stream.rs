@@ -18,12 +18,12 @@ use sheaf_sql_spill::measure::count_allowed_copies;
 
 use super::calls::{WindowCall, WindowFunction, WindowSpec};
 use super::column_groups::KeyRuns;
-use super::context::EarlierRows;
 use super::frames::{FrameBounds, FrameEdge, FrameFinder};
 use super::hypothesis_tests::TestEvaluator;
 use super::incremental::{FrameSide, IncrementalEvaluator};
 use super::min_max::MinMaxEvaluator;
 use super::positional::{RankEvaluator, ValueEvaluator};
+use super::range_state::EarlierRows;
 use super::resources::WindowResources;
 use super::rolling_aggregates::create_evaluator;
 use super::row_buffer::RowBuffer;

@@ -1,3 +1,4 @@
+//! Tests of the block sizes, in Ballista's own execution graph.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use arrow::datatypes::{DataType, Field, Schema};
@@ -13,7 +14,7 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::prelude::SessionConfig;
 
 use super::*;
-use crate::scheduler::query_directory::{QueryDirectory, record_block_sizes};
+use crate::query_directory::{QueryDirectory, record_block_sizes};
 use crate::stages::StagePlanner;
 
 /// Returns a query whose first stage has finished, with as many tasks as partitions, and the sizes of its blocks.

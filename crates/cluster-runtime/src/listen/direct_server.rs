@@ -1,82 +1,17 @@
-//! Direct connections: length-prefixed messages between two workers, on the port and with the credentials of gRPC.
-//!
-//! A step loop sends thousands of small messages per second, and HTTP/2 would cost more than their content. A client asks
-//! for a direct connection by sending one byte in place of HTTP/2's preface. The server has sent its settings by then, so
-//! the client skips everything up to the server's confirmation. Its first message is its secret, if it has one.
+//! The server of [direct connections](crate::connect::direct), which shares its port with gRPC.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use futures::{SinkExt as _, StreamExt as _};
-use sheaf_proto::MAX_MESSAGE_BYTES;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio_util::bytes::Bytes;
-use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tonic::transport::server::Connected;
 
+use super::AcceptedConnection;
 use crate::auth::{AuthLayer, ConnectionOrigin};
-use crate::connect::TransportStream;
-use crate::listen::AcceptedConnection;
-
-/// The client's first byte. Neither HTTP nor TLS starts with it.
-const REQUEST_BYTE: u8 = 0xF5;
-const CONFIRMATION: &[u8] = b"\xF5sheaf direct\n";
-/// The most bytes of the secret, of the reply to it, and of the server's settings.
-const MAX_HANDSHAKE_BYTES: usize = 4096;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The size of the read buffer, so that most messages take one system call.
-const BUFFER_BYTES: usize = 64 << 10;
-
-/// An authenticated connection.
-#[derive(Debug)]
-pub struct DirectConnection<T>(Framed<T, LengthDelimitedCodec>);
-
-impl<T: AsyncRead + AsyncWrite + Unpin> DirectConnection<T> {
-    fn new(stream: T) -> Self {
-        let codec = LengthDelimitedCodec::builder().max_frame_length(MAX_HANDSHAKE_BYTES).new_codec();
-        Self(Framed::with_capacity(stream, codec, BUFFER_BYTES))
-    }
-
-    fn end_handshake(mut self) -> Self {
-        self.0.codec_mut().set_max_frame_length(MAX_MESSAGE_BYTES);
-        self
-    }
-
-    /// Sends a message.
-    pub async fn send(&mut self, message: Bytes) -> io::Result<()> {
-        self.0.send(message).await
-    }
-
-    /// Waits for the next message. Dropping the future loses nothing.
-    pub async fn receive(&mut self) -> io::Result<Bytes> {
-        let closed = || io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed");
-        Ok(self.0.next().await.ok_or_else(closed)??.freeze())
-    }
-}
-
-/// Turns a new connection to a worker into a direct one.
-pub(crate) async fn request(mut stream: TransportStream, secret: Bytes) -> io::Result<DirectConnection<TransportStream>> {
-    let handshake = async {
-        stream.write_u8(REQUEST_BYTE).await?;
-        stream.flush().await?;
-        let mut received = Vec::new();
-        while !received.ends_with(CONFIRMATION) {
-            if stream.read_buf(&mut received).await? == 0 || received.len() > MAX_HANDSHAKE_BYTES {
-                return Err(io::Error::other("the server accepts no direct connections"));
-            }
-        }
-        let mut connection = DirectConnection::new(stream);
-        connection.send(secret).await?;
-        match connection.receive().await? {
-            reason if reason.is_empty() => Ok(connection.end_handshake()),
-            reason => Err(io::Error::new(io::ErrorKind::PermissionDenied, String::from_utf8_lossy(&reason))),
-        }
-    };
-    tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await?
-}
+use crate::connect::direct::{CONFIRMATION, DirectConnection, HANDSHAKE_TIMEOUT, REQUEST_BYTE};
 
 /// The server's side of direct connections.
 pub struct DirectServer {
@@ -178,6 +113,7 @@ impl AsyncWrite for WatchedConnection {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use futures::StreamExt as _;
     use tokio::net::TcpListener;
 
     use super::*;
