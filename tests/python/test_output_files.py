@@ -147,7 +147,8 @@ class OutputFiles(QueryCase):
 
     def test_a_hot_partition_among_many_is_divided_in_full_tier(self):
         random = np.random.default_rng(2)
-        rows = 100_000
+        # The hot partition exceeds 128 MiB by more than one fragment, at whose end a file is cut.
+        rows = 130_000
         days = np.where(np.arange(rows) % 4, 0, random.integers(400, size=rows))
         columns = {"id": np.arange(rows), "day": days, "blob": [random.bytes(2000) for _ in range(rows)]}
         self.create_table("large", columns, row_group_size=2000)
