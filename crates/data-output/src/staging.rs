@@ -12,7 +12,7 @@ use sheaf_data_formats::lake::delta::{DeltaLayout, FileDescription};
 use sheaf_data_formats::lake::write_scope::WriteScope;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::json_store::join;
-use sheaf_data_storage::stores::{Splices, StagedUpload, StoreRegistry};
+use sheaf_data_storage::stores::{SplicedRanges, StagedUpload, StoreRegistry};
 use sheaf_errors::{ExecutionError, record_format};
 
 use crate::target::{OutputTarget, SOLE_ATTEMPT};
@@ -89,7 +89,7 @@ pub async fn stage_upload(
     (staging, prefix): (&str, &str),
     name: &str,
     file: &Path,
-    splices: &Splices,
+    splices: &SplicedRanges,
 ) -> Result<StagedUpload, ExecutionError> {
     let location = replace_prefix(prefix, name);
     let id = stores.start_upload(&location).await?;

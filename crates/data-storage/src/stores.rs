@@ -55,7 +55,7 @@ pub use object_entries::{ObjectEntry, ObjectVersion};
 use retry::RepeatFlag;
 pub use retry::{DEADLINE_VARIABLE, DEFAULT_DEADLINE};
 pub use s3::open_signed_bucket;
-pub use spliced::{MIN_PART_BYTES, Splices, StoredRange};
+pub use spliced::{MIN_PART_BYTES, SplicedRanges, StoredRange};
 pub use uploads::StagedUpload;
 
 /// The number of deletions that are in flight at the same time.

@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use sheaf_data_storage::error::DataError;
-use sheaf_data_storage::stores::{Splices, StoreOptions, StoreRegistry, StoredRange};
+use sheaf_data_storage::stores::{SplicedRanges, StoreOptions, StoreRegistry, StoredRange};
 
 use crate::s3_server::start_s3_server;
 
@@ -25,7 +25,7 @@ async fn large_ranges_are_copied_by_the_store_and_small_ones_are_verified() {
     let mut expected = vec![7; 8 * MIB];
     std::fs::write(&file, &expected).unwrap();
     let create_splices = |wrong_checksum: Option<usize>| {
-        let mut splices = Splices::default();
+        let mut splices = SplicedRanges::default();
         for (index, (offset, range)) in ranges.iter().enumerate() {
             let crc32 = crc32fast::hash(&source[range.clone()]) ^ u32::from(wrong_checksum == Some(index));
             splices.push(

@@ -21,7 +21,7 @@ use sheaf_data_formats::columns::batches::COLUMN_OVERHEAD;
 use sheaf_data_formats::lake::delta::{FileDescription, NanColumns};
 use sheaf_data_storage::documents::join;
 use sheaf_data_storage::error::DataError;
-use sheaf_data_storage::stores::{Splices, StoreRegistry, StoredRange};
+use sheaf_data_storage::stores::{SplicedRanges, StoreRegistry, StoredRange};
 use sheaf_errors::ExecutionError;
 
 use super::destination::{FileDestination, TemporaryFile, disk_error};
@@ -232,7 +232,7 @@ struct OpenFile {
     bytes: u64,
     nan_columns: NanColumns,
     header: Vec<u8>,
-    splices: Splices,
+    splices: SplicedRanges,
 }
 
 enum FormatWriter {
@@ -260,7 +260,7 @@ impl OpenFile {
             let writer = SerializedFileWriter::new(file, metadata.schema_descr().root_schema_ptr(), Arc::new(properties))?;
             FormatWriter::Parquet(Box::new(writer), Arc::clone(footer.schema()))
         };
-        Ok(Self { writer, rows: 0, bytes: 0, nan_columns: NanColumns::default(), header, splices: Splices::default() })
+        Ok(Self { writer, rows: 0, bytes: 0, nan_columns: NanColumns::default(), header, splices: SplicedRanges::default() })
     }
 
     fn count_written_bytes(&self) -> u64 {

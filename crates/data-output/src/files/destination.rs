@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use sheaf_data_storage::documents::join;
 use sheaf_data_storage::durable;
 use sheaf_data_storage::scratch::{ScratchDir, default_temp_dir};
-use sheaf_data_storage::stores::{Splices, StagedUpload, StoreRegistry, is_remote};
+use sheaf_data_storage::stores::{SplicedRanges, StagedUpload, StoreRegistry, is_remote};
 use sheaf_errors::ExecutionError;
 
 use crate::staged_names::staged_name;
@@ -57,7 +57,7 @@ impl FileDestination {
         TemporaryFile(directory.join(staged_name(stem)).with_extension(format!("{}-{attempt}.tmp", std::process::id())))
     }
 
-    /// Returns whether a file may have [`Splices`] from objects in the store of `source`.
+    /// Returns whether a file may have [`SplicedRanges`] from objects in the store of `source`.
     pub(super) fn can_splice(&self, source: &str) -> bool {
         matches!(self, Self::Store { stores, location, .. } if stores.can_copy_parts(source, location))
     }
@@ -66,7 +66,7 @@ impl FileDestination {
     pub(super) async fn stage(
         &self,
         file: TemporaryFile,
-        splices: &Splices,
+        splices: &SplicedRanges,
         name: &str,
     ) -> Result<Option<StagedUpload>, ExecutionError> {
         match self {

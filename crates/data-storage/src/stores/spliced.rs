@@ -40,9 +40,9 @@ impl StoredRange {
 
 /// The ranges of a local file that stand for stored ones, with their offsets in the file.
 #[derive(Debug, Default)]
-pub struct Splices(Vec<(u64, StoredRange)>);
+pub struct SplicedRanges(Vec<(u64, StoredRange)>);
 
-impl Splices {
+impl SplicedRanges {
     /// Adds a range that follows all earlier ones.
     pub fn push(&mut self, offset: u64, range: StoredRange) {
         match self.0.last_mut() {
@@ -120,7 +120,7 @@ impl StoreRegistry {
     }
 
     /// Like [`Self::put_file`], for a spliced file and an object store.
-    pub async fn put_spliced_file(&self, location: &str, file: &Path, splices: &Splices) -> Result<(), DataError> {
+    pub async fn put_spliced_file(&self, location: &str, file: &Path, splices: &SplicedRanges) -> Result<(), DataError> {
         let id = self.start_upload(location).await?;
         let upload = self.upload_spliced_file(location, &id, file, splices).await;
         self.end_upload(location, &id, upload).await
@@ -132,7 +132,7 @@ impl StoreRegistry {
         location: &str,
         id: &str,
         file: &Path,
-        splices: &Splices,
+        splices: &SplicedRanges,
     ) -> Result<StagedUpload, DataError> {
         let bytes = tokio::fs::metadata(file).await.map_err(read_error)?.len();
         let parts = splices.plan_parts(bytes);

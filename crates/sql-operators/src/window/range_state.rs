@@ -1,4 +1,4 @@
-//! What the task of one [range](super::ranges) is told about the rows of the others.
+//! The row counts and aggregate states that are passed between the [ranges](super::ranges) of a window.
 
 use serde::{Deserialize, Serialize};
 
