@@ -151,6 +151,7 @@ SECTIONS = {
         "guides/boosting-defaults.md",
     ),
     "merge": Section("suite/merge.py", ["--rounds", "{rounds}"], render_output, "merge.md"),
+    "object-store": Section("suite/object_store.py", ["--rounds", "{rounds}"], render_output, "object-store.md"),
     "large-run": Section("suite/large_run.py", ["20_000_000", "200_000_000"], render_output, "large-run.md"),
 }
 
