@@ -10,10 +10,9 @@ use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
 use sheaf_learn_core::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use sheaf_learn_core::shard::{DataSplit, EncodedColumn, EncodedShard};
-use sheaf_numeric::hash::canonical_f64;
 use sheaf_numeric::partial::MergeablePartial;
 
-use super::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, numeric_values, parse_params, runs_from_sorted};
+use super::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
 
 /// The name of the pass in the program registry.
 pub const NAME: &str = "row_sketch";
@@ -42,23 +41,45 @@ impl RowIdentity {
     pub fn compute_fingerprints(&self, columns: &[EncodedColumn], rows: Range<usize>) -> Vec<u64> {
         let mut hashes = vec![0; rows.len()];
         let mut group_hashes = Vec::new();
-        for (index, values) in columns.iter().filter_map(|column| numeric_values(column, rows.clone())).enumerate() {
-            hashes.iter_mut().zip(values.iter()).for_each(|(hash, value)| *hash = mix(*hash ^ round_to_bits(*value)));
-            if index == 0 && self.is_grouped {
-                group_hashes.clone_from(&hashes);
+        for column in columns {
+            match column {
+                // These values need no rounding.
+                EncodedColumn::F32(values) => add_column(&mut hashes, &values.read(rows.clone()), encode_f32),
+                EncodedColumn::F64(values) => add_column(&mut hashes, &values[rows.clone()], round_to_bits),
+                _ => continue,
+            }
+            if self.is_grouped && group_hashes.is_empty() {
+                group_hashes.extend(hashes.iter().copied().map(mix));
             }
         }
 
+        hashes.iter_mut().for_each(|hash| *hash = mix(*hash));
         let group_mask = !(u64::MAX >> GROUP_BITS);
         hashes.iter_mut().zip(group_hashes).for_each(|(hash, group)| *hash = (group & group_mask) | (*hash & !group_mask));
         hashes.into_iter().map(|hash| hash >> (u64::BITS - FINGERPRINT_BITS)).collect()
     }
 }
 
+/// Adds a value to the hash of each row, with one folded multiplication. Stored sketches depend on it.
+fn add_column<T: Copy>(hashes: &mut [u64], values: &[T], encode: impl Fn(T) -> u64) {
+    for (hash, value) in hashes.iter_mut().zip(values) {
+        let product = u128::from(*hash ^ encode(*value) ^ 0xa076_1d64_78bd_642f) * 0xe703_7ed1_a0b4_28db;
+        *hash = product as u64 ^ (product >> 64) as u64;
+    }
+}
+
+/// Returns the bits of a value, which are the same for both zeros and for all NaNs.
+fn encode_f32(value: f32) -> u64 {
+    // Adding zero clears the sign of a zero. A branch would be mispredicted in a column with many zeros or NaNs.
+    let bits = (value + 0.0).to_bits();
+    u64::from(std::hint::select_unpredictable(value.is_nan(), u32::MAX, bits))
+}
+
 /// Rounds a fraction to single precision, because a text file may not preserve its last digits. Integers stay exact.
 fn round_to_bits(value: f64) -> u64 {
-    let is_integer = value as i64 as f64 == value;
-    canonical_f64(if is_integer { value } else { f64::from(value as f32) }).to_bits()
+    let rounded = value as f32;
+    let is_large_integer = value.abs() > f64::from(1 << f32::MANTISSA_DIGITS) && value as i64 as f64 == value;
+    if is_large_integer && f64::from(rounded) != value { value.to_bits() } else { encode_f32(rounded) }
 }
 
 /// Applies one step of SplitMix64. Stored sketches depend on it.
@@ -238,5 +259,24 @@ mod tests {
     fn fingerprints_ignore_the_last_digits_of_fractions_only() {
         assert_eq!([0.1, -0.0, f64::NAN].map(round_to_bits), [f64::from(0.1_f32), 0.0, -f64::NAN].map(round_to_bits));
         assert_ne!(round_to_bits(1e12), round_to_bits(1e12 + 1.0));
+        assert_ne!(round_to_bits(16_777_216.0), round_to_bits(16_777_217.0));
+    }
+
+    #[test]
+    fn fingerprints_do_not_depend_on_the_width_of_a_column() {
+        let values = [0.1, -0.0, f32::NAN, f32::INFINITY, 3.0, 16_777_218.0, 1e30];
+        let fingerprint = |column| RowIdentity::default().compute_fingerprints(&[column], 0..values.len());
+        let narrow = fingerprint(EncodedColumn::F32(values.into_iter().collect()));
+        assert_eq!(narrow, fingerprint(EncodedColumn::F64(values.into_iter().map(f64::from).collect())));
+    }
+
+    #[test]
+    fn all_rows_of_twenty_indicators_have_different_fingerprints() {
+        let rows = 1 << 20;
+        let indicator = |bit: u32| EncodedColumn::F32((0..rows).map(|row| (row >> bit & 1) as f32).collect());
+        let mut fingerprints = RowIdentity::default().compute_fingerprints(&Vec::from_iter((0..20).map(indicator)), 0..rows);
+        fingerprints.sort_unstable();
+        fingerprints.dedup();
+        assert_eq!(fingerprints.len(), rows);
     }
 }

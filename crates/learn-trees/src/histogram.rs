@@ -15,6 +15,7 @@
 
 pub(crate) mod binned_traversal;
 pub(crate) mod bundled_bins;
+mod cell_buffer;
 pub mod cell_layout;
 pub(crate) mod column_sampling;
 pub(crate) mod histogram_plan;
@@ -34,6 +35,7 @@ use sheaf_numeric::simd::prefetch;
 use super::{BINS_PER_WORD, CELLS_PER_FEATURE, MAX_SHARD_ROWS};
 use crate::loss::gradient_pair::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
 use bundled_bins::{BundledBins, SlotSums};
+use cell_buffer::CellBuffer;
 use cell_layout::CellLayout;
 use kernels::{CELLS_PER_LINE, RowMajorBins, SEQUENTIAL_ROWS, add_all, add_to_layout};
 use layout::{BinnedShard, bin_swizzle};
@@ -56,7 +58,7 @@ pub struct Histogram {
     layout: CellLayout,
     rows: u64,
     /// The packed sums of the rows that were added since the last flush.
-    packed: Vec<u64>,
+    packed: CellBuffer,
     /// Whether `packed` is indexed by swizzled bins, as they are stored in the rows. Swizzling XORs a bin with a
     /// per-feature mask to avoid cache conflicts; see [`bin_swizzle`].
     is_swizzled: bool,
@@ -102,15 +104,16 @@ impl Histogram {
     }
 
     /// Creates a histogram from the packed cells of at most [`MAX_PACKED_ROWS`] rows.
-    pub(super) fn from_packed(layout: CellLayout, rows: u64, mut packed: Vec<u64>) -> Self {
-        packed.resize(layout.cell_count(), 0);
+    pub(super) fn from_packed(layout: CellLayout, rows: u64, packed: impl Into<CellBuffer>) -> Self {
+        let mut packed = packed.into();
+        packed.resize(layout.cell_count());
         Self { rows, packed, packed_rows: rows as usize, ..Self::new(0, layout) }
     }
 
     /// Creates a histogram from unpacked cells.
     pub(super) fn from_pairs(layout: CellLayout, rows: u64, mut pairs: Vec<GradientPair>) -> Self {
         if rows <= MAX_PACKED_ROWS as u64 {
-            return Self::from_packed(layout, rows, pairs.into_iter().map(pack_sums).collect());
+            return Self::from_packed(layout, rows, Vec::from_iter(pairs.into_iter().map(pack_sums)));
         }
         pairs.resize(layout.cell_count(), [0; 2]);
         Self { rows, wide_cells: pairs, ..Self::new(0, layout) }
@@ -231,7 +234,7 @@ impl Histogram {
         }
         // The bins of small nodes are in natural order, not swizzled.
         self.reserve_packed(small_rows.rows(), /* is_swizzled */ false);
-        small_rows.add_to_cells(&self.layout, |pair| pair, &mut self.packed);
+        small_rows.add_to_cells(&self.layout, |pair| pair, self.packed.as_mut_vec());
     }
 
     /// Appends rows to the queue, draining it first if they do not fit.
@@ -278,7 +281,7 @@ impl Histogram {
         let alignment = if self.layout.is_uniform() { BINS_PER_WORD * CELLS_PER_FEATURE } else { 1 };
         let cells = self.layout.cell_count().next_multiple_of(alignment);
         if self.packed.len() < cells {
-            self.packed.resize(cells, 0);
+            self.packed.resize(cells);
         }
         if self.packed_rows + rows > MAX_PACKED_ROWS {
             self.flush();
@@ -316,7 +319,7 @@ impl Histogram {
         let layout = self.layout.slice(features.clone());
         match (self.as_small_rows(), self.packed_cells()) {
             (Some(small_rows), _) => Self::from_rows(layout, small_rows.slice(features)),
-            (None, Some(words)) => Self::from_packed(layout, self.rows, words[cells].to_vec()),
+            (None, Some(words)) => Self::from_packed(layout, self.rows, CellBuffer::copy_of(&words[cells])),
             (None, None) => Self::from_pairs(layout, self.rows, self.unpack_cells(cells)),
         }
     }
@@ -356,7 +359,7 @@ impl Histogram {
         }
         if other.packed_rows > 0 {
             other.set_swizzled(self.is_swizzled);
-            self.packed.iter_mut().zip(&other.packed).for_each(|(a, b)| *a = a.wrapping_add(*b));
+            self.packed.iter_mut().zip(other.packed.iter()).for_each(|(a, b)| *a = a.wrapping_add(*b));
             self.packed_rows += other.packed_rows;
         }
         if self.wide_cells.is_empty() {
@@ -389,8 +392,8 @@ impl Histogram {
         }
         self.normalize();
         if self.rows <= MAX_PACKED_ROWS as u64 {
-            self.packed.resize(self.layout.cell_count(), 0);
-            return NodeSums::Packed(self.layout, self.packed);
+            self.packed.resize(self.layout.cell_count());
+            return NodeSums::Packed(self.layout, self.packed.into_vec());
         }
         self.flush();
         NodeSums::Wide(self.layout, self.wide_cells)
@@ -427,7 +430,7 @@ impl Histogram {
         if self.wide_cells.is_empty() {
             self.wide_cells = vec![[0; 2]; self.layout.cell_count()];
         }
-        for (wide, cell) in self.wide_cells.iter_mut().zip(&mut self.packed) {
+        for (wide, cell) in self.wide_cells.iter_mut().zip(self.packed.iter_mut()) {
             let [g, h] = unpack(*cell);
             wide[0] += g;
             wide[1] += h;

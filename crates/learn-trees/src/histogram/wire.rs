@@ -10,6 +10,7 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sheaf_numeric::simd::{SimdKernel, SimdLevel, SimdVector};
 
+use super::cell_buffer::CellBuffer;
 use super::cell_layout::{CELL_ALIGNMENT, CellLayout};
 use super::small_node_rows::SmallNodeRows;
 use crate::histogram::Histogram;
@@ -107,7 +108,7 @@ impl<'de> Deserialize<'de> for Histogram {
 }
 
 /// A histogram cell in packed or wide form.
-trait Cell: Copy + Default {
+trait Cell: Copy {
     fn to_pair(self) -> GradientPair;
     fn from_pair(pair: GradientPair) -> Self;
 }
@@ -262,19 +263,23 @@ fn decode_histogram(bytes: &[u8]) -> Option<Histogram> {
     if !is_valid {
         return None;
     }
-    let histogram = match widths {
-        _ if rows > MAX_PACKED_ROWS as u64 => Histogram::from_pairs(layout, rows, read_cells(&bitmap, widths, cells)),
+    if rows > MAX_PACKED_ROWS as u64 {
+        let mut pairs = vec![GradientPair::default(); bitmap.len() * CELLS_PER_WORD];
+        read_cells(&bitmap, widths, cells, &mut pairs);
+        return Some(Histogram::from_pairs(layout, rows, pairs));
+    }
+    let mut packed = CellBuffer::zeroed(bitmap.len() * CELLS_PER_WORD);
+    match widths {
         // Specialize for the most common widths.
-        [3, 3] => Histogram::from_packed(layout, rows, read_cells(&bitmap, [3, 3], cells)),
-        _ => Histogram::from_packed(layout, rows, read_cells(&bitmap, widths, cells)),
-    };
-    Some(histogram)
+        [3, 3] => read_cells(&bitmap, [3, 3], cells, &mut packed),
+        _ => read_cells(&bitmap, widths, cells, &mut packed),
+    }
+    Some(Histogram::from_packed(layout, rows, packed))
 }
 
-/// Decodes the cells that the bitmap marks as non-empty, and leaves the others zero.
+/// Decodes the cells that the bitmap marks as non-empty, and leaves the others as they are.
 #[inline(always)]
-fn read_cells<C: Cell>(bitmap: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
-    let mut cells = vec![C::default(); bitmap.len() * CELLS_PER_WORD];
+fn read_cells<C: Cell>(bitmap: &[u64], widths: [usize; 2], bytes: &[u8], cells: &mut [C]) {
     let unused_bits = widths.map(|w| 64 - 8 * w as u32);
     let size = widths[0] + widths[1];
     let mut offset = 0;
@@ -289,7 +294,6 @@ fn read_cells<C: Cell>(bitmap: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<
             (offset, word) = (offset + size, word & (word - 1));
         }
     }
-    cells
 }
 
 /// Reads a little-endian `u64`, padding with zeros past the end.
