@@ -16,8 +16,9 @@ LOCK_FILE = Path(__file__).resolve().with_name("requirements.lock")
 DEEP_LEARNING_LOCK_FILE = LOCK_FILE.with_name("requirements-deep-learning.lock")
 TORCH_VERSION = re.findall(r"^torch==(\S+)", DEEP_LEARNING_LOCK_FILE.read_text(), re.MULTILINE)[0]
 XGBOOST = "xgboost-cpu" if sys.platform == "linux" else "xgboost"
-# The lock file has the latest client, so it does not apply to these environments.
 OLDER_CLIENTS = {"connect-40": "4.0.4", "connect-41": "4.1.3", "connect-42": "4.2.1"}
+# The lock file has later versions, so it does not apply to these environments.
+UNLOCKED = {*OLDER_CLIENTS, "delta_readers"}
 
 PACKAGES = {
     **{name: f"pyspark-client=={version} pandas==2.3.*" for name, version in OLDER_CLIENTS.items()},
@@ -40,8 +41,10 @@ PACKAGES = {
     "browser": "playwright jsonschema pandas pyarrow",
     # The tests of the providers. The mock of AWS uses the internals of these versions of moto and botocore.
     "cloud": "moto[ec2,s3,ssm]==5.2.7 boto3==1.45.11 botocore==1.45.11 flask flask-cors pyyaml requests",
-    # The reference for Iceberg tables, and a client that reads them.
-    "iceberg": "pyiceberg[sql-sqlite,pyiceberg-core] fastavro boto3 pyspark-client",
+    # The reference for Iceberg tables, a client that reads them, and the peers for requests to an object store.
+    "iceberg": "pyiceberg[sql-sqlite,pyiceberg-core] fastavro boto3 pyspark-client deltalake duckdb polars",
+    # DuckDB checks that its makers have signed the extension, which exists only for this version.
+    "delta_readers": "duckdb==1.5.5 duckdb-extension-delta==1.5.5 deltalake==1.7.0 pyarrow",
     "kubernetes": "numpy pyarrow pyyaml requests",
     "databases": "adbc-driver-postgresql adbc-driver-sqlite deltalake pyspark-client",
     "lightning": "lightning numpy pandas pyarrow requests safetensors",
@@ -96,7 +99,7 @@ def ensure_environment(target: Path, name: str) -> Path:
     packages = PACKAGES[name].split()
     conda_packages = CONDA_PACKAGES.get(name, "").split()
     constraints = DEEP_LEARNING_LOCK_FILE if name == "lightning" else LOCK_FILE
-    if not conda_packages and name not in OLDER_CLIENTS and (configured := os.environ.get("SHEAF_PYTHON")):
+    if not conda_packages and name not in UNLOCKED and (configured := os.environ.get("SHEAF_PYTHON")):
         if not has_packages(Path(configured), packages):
             raise SetupError(f"SHEAF_PYTHON is {configured}, which lacks one of {packages}")
         return Path(configured)
@@ -114,7 +117,7 @@ def ensure_environment(target: Path, name: str) -> Path:
         # Only the modules that a test imports get compiled, on their first import.
         install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
         run_setup_command(
-            [python, *install, *([] if name in OLDER_CLIENTS else [f"--constraint={constraints}"]), *packages],
+            [python, *install, *([] if name in UNLOCKED else [f"--constraint={constraints}"]), *packages],
             f"PyPI and Python 3.11 or later; or set SHEAF_PYTHON to an interpreter that has {packages}",
         )
         # The stamp is written last, so that an interrupted installation is repeated.

@@ -77,8 +77,6 @@ class Testbed:
             endpoint = stack.enter_context(start_plain_server(folder / "weed"))
 
         self.bucket = Bucket
-        # SeaweedFS fails some concurrent writes until the first one has allocated the volumes of the bucket.
-        self.bucket.upload({"first": b"first"})
 
         # With one proxy, the cluster's background requests would count for the peers.
         self.sheaf_proxy = stack.enter_context(CountingProxy(self.bucket.endpoint, LATENCY_S))

@@ -13,6 +13,8 @@ use sheaf_cluster_scheduler::id::JobId;
 use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_data_storage::gc_roots::{JobGcRoots, ROOTS_FILE};
+use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_data_storage::stores::meter::RequestCounts;
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_model_registry::models::{ModelId, ModelRegistry};
 use sheaf_model_score::existing_model_job::ExistingModelJob;
@@ -144,6 +146,9 @@ pub struct AcceptedJobSpec {
     /// The tables that the job changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) table_outputs: Vec<TableOutput>,
+    /// The requests that validation has sent to object stores.
+    #[serde(default)]
+    pub validation_requests: RequestCounts,
 }
 
 impl AcceptedJobSpec {
@@ -167,6 +172,7 @@ impl AcceptedJobSpec {
             python_device: None,
             unresolved: None,
             table_outputs: Vec::new(),
+            validation_requests: RequestCounts::default(),
         }
     }
 }
@@ -213,6 +219,11 @@ impl CoordinatorContext {
     /// Returns a context that plans and runs queries with `execution`.
     pub(crate) fn with_execution(&self, execution: ExecutionContext) -> Self {
         Self { queries: self.queries.with_execution_context(execution.clone()), execution, ..self.clone() }
+    }
+
+    /// Like [`Self::with_execution`], for another handle to the same stores.
+    pub fn with_stores(&self, stores: StoreRegistry) -> Self {
+        self.with_execution(ExecutionContext { stores, ..self.execution.clone() })
     }
 
     /// Proposes an entry to the log. A rejected entry is an internal error.

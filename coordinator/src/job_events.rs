@@ -335,14 +335,15 @@ pub struct JobFeeds {
     /// The worker timelines and learning curves of the running jobs.
     pub(crate) timelines: JobTimelines,
     feeds: Arc<Mutex<BTreeMap<JobId, Arc<JobFeed>>>>,
-    store_lock: Arc<tokio::sync::Mutex<()>>,
+    /// The locks for storing logs, each for the jobs whose IDs have the same hash.
+    store_locks: Arc<[tokio::sync::Mutex<()>; 32]>,
     ended_job_count: Arc<AtomicU64>,
 }
 
 impl JobFeeds {
-    /// Locks the writing of job logs, so that an older version of a log never overwrites a newer one.
-    pub async fn lock_for_storing(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.store_lock.lock().await
+    /// Locks the writing of a job's log, so that an older version never overwrites a newer one.
+    pub async fn lock_for_storing(&self, job: &JobId) -> tokio::sync::MutexGuard<'_, ()> {
+        self.store_locks[job.0.bytes().map(usize::from).sum::<usize>() % self.store_locks.len()].lock().await
     }
 
     /// Counts a job whose end has been committed to the Raft log.

@@ -126,8 +126,9 @@ class BucketCluster(StandingCluster):
     """A cluster whose store is `s3://lake/store`, and whose outputs may be under `s3://lake/data`."""
 
     def __init__(self, directory, server, options="", **variables):
+        """`server` is a `FaultyServer`, or the URL of another one."""
         super().__init__(directory, options=options, checkpoint_every="1h")
-        endpoint = f"http://127.0.0.1:{server.server_port}"
+        endpoint = server if isinstance(server, str) else f"http://127.0.0.1:{server.server_port}"
         store = {"prefix": "s3://lake", "endpoint": endpoint, "allow_http": True}
         self.variables = variables | {"SHEAF_STORES": json.dumps([store | {"access_key": "a", "secret_key": "b"}])}
 

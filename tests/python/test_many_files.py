@@ -154,9 +154,9 @@ class ObjectStoreRequests(Case):
                 self.assertEqual([key for key, count in requests.items() if count > 2], [])
 
     def create_delta_bucket(self, name, **options):
-        """Returns a bucket whose folder `t` is a Delta table of six files, and the keys of those files."""
+        """Returns a bucket whose folder `t` is a Delta table of nine files, and the keys of those files."""
         bucket, table = MockBucket(**options), self.folder / name
-        for seed in range(6):
+        for seed in range(9):
             write_deltalake(table, pq.read_table(io.BytesIO(create_file(seed))), mode="append")
         files = sorted(path for path in table.rglob("*") if path.is_file())
         bucket.objects = {f"t/{path.relative_to(table)}": path.read_bytes() for path in files}
@@ -249,10 +249,7 @@ class PagedFileLists(Case):
             with opener.open(f"http://{admin.read_text().strip()}/metrics") as page:
                 return float(re.search(r"^sheaf_document_bytes_sent_total (\S+)", page.read().decode(), re.M)[1])
 
-    def find_documents(self, prefix):
-        return [path for path in (self.folder / "store/objects").iterdir() if path.read_text().startswith(prefix)]
-
-    def test_all_stages_share_the_pages_and_cleaning_removes_them(self):
+    def test_all_stages_share_the_pages_and_none_is_stored(self):
         self.write(
             "fit",
             tables={"t": "t"},
@@ -267,14 +264,13 @@ class PagedFileLists(Case):
         kept = self.rows[self.rows.x > -1]
         self.assertEqual(pq.read_table(self.folder / "kept").to_pydict(), kept.to_dict("list"))
 
-        pages, stages = self.find_documents('[{"path":'), self.find_documents('{"paged":')
-        self.assertEqual(sorted(len(json.loads(page.read_text())) for page in pages), [44, 128, 128])
-        self.assertGreaterEqual(len(stages), 4)
-        self.assertFalse([stage for stage in stages if "000.parquet" in stage.read_text()])
-        self.assertLess(fetched, 1.9 * sum(page.stat().st_size for page in pages))
+        # Each file has one entry of about 150 bytes besides its location. The job has at least four stages.
+        list_bytes = 300 * (150 + len(str(self.folder / "t/000.parquet")))
+        self.assertTrue(0.5 * list_bytes < fetched < 1.9 * list_bytes, (fetched, list_bytes))
+        documents = [path.read_text() for path in (self.folder / "store/objects").iterdir()]
+        self.assertFalse([text for text in documents if text.startswith(('[{"path":', '{"paged":'))])
 
         self.sheaf("store clean --store store --min-age 1ms")
-        self.assertFalse([document for document in pages + stages if document.exists()])
         self.sheaf("predict line@latest --store store --input t/007.parquet --to scores")
         expected = np.polyval(np.polyfit(kept.x, kept.y, 1), self.rows.x[28:32])
         np.testing.assert_allclose(pq.read_table(self.folder / "scores")["prediction"], expected, atol=1e-4)

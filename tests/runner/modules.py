@@ -24,12 +24,14 @@ ENVIRONMENTS = {
     ],
     "connect": ["test_round_trips", "test_tutorials"],
     "databases": ["test_databases", "test_databases_full"],
+    "delta_readers": ["test_delta_history_full"],
     "iceberg": [
         "test_iceberg",
         "test_iceberg_catalog",
         "test_iceberg_full",
         "test_partial_overwrites_full",
         "test_pyspark_object_stores",
+        "test_store_requests",
     ],
     "kubernetes": [
         "test_cluster_upgrade_full",

@@ -5,6 +5,7 @@ pub(crate) mod split_partial;
 use std::ops::Range;
 
 use sheaf_cluster_runtime::memory::MemoryGrant;
+use sheaf_data_storage::stores::meter::RequestCounts;
 use sheaf_proto::v1;
 
 use split_partial::SplitPartial;
@@ -33,6 +34,8 @@ pub struct ComputeResult {
     pub fetch_ns: u64,
     /// The number of bytes received from other workers since the previous report.
     pub peer_bytes: u64,
+    /// The requests to object stores since the previous result.
+    pub store_requests: RequestCounts,
     /// The memory reservation for `blocks`, held until they are sent.
     pub grant: Option<MemoryGrant>,
 }
@@ -41,6 +44,18 @@ impl ComputeResult {
     /// Returns the counts and times that are reported to the coordinator.
     pub(crate) fn timings(&self) -> v1::Spent {
         let Self { read_ns, compute_ns, merge_ns, rows, bytes_read, fetch_ns, peer_bytes, .. } = *self;
-        v1::Spent { read_ns, compute_ns, merge_ns, rows, bytes_read, fetch_ns, peer_bytes }
+        let RequestCounts { requests: store_requests, bytes: store_bytes, rounds: store_rounds } = self.store_requests;
+        v1::Spent {
+            read_ns,
+            compute_ns,
+            merge_ns,
+            rows,
+            bytes_read,
+            fetch_ns,
+            peer_bytes,
+            store_requests,
+            store_bytes,
+            store_rounds,
+        }
     }
 }

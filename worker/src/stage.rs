@@ -93,7 +93,7 @@ impl StageRunner {
         pages: StagePages,
         mut resources: WorkerResources,
     ) -> Result<Self, ExecutionError> {
-        resources.execution.stores = resources.execution.stores.with_new_byte_counter();
+        resources.execution.stores = resources.execution.stores.with_new_counters();
         resources.cache.trim_allocator();
         let open_blobs = |blobs: BlobLocations| {
             blobs.open(&resources.execution.stores, resources.execution.user_code.clone(), resources.io_runtime.clone())
@@ -173,6 +173,7 @@ impl StageRunner {
         }
         let bytes: usize = result.blocks.iter().filter_map(|(_, value)| value.as_ref()).map(Vec::len).sum();
         result.bytes_read = self.resources.execution.stores.take_bytes_read();
+        result.store_requests = self.resources.execution.stores.meter().take();
         result.grant = Some(self.resources.cache.budget().force_reserve(bytes as u64));
         Ok(result)
     }

@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use sheaf_data_storage::stores::{ObjectEntry, is_remote};
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_model_alerts::alert::WebhookAlert;
 use sheaf_model_alerts::webhook::DeliveryError;
-use sheaf_model_registry::observation::ObservationLog;
+use sheaf_model_registry::observation::{ObservationLog, list_observed_models};
 use tokio::sync::Mutex;
 use tracing::{error, info};
 
@@ -88,27 +89,60 @@ async fn send_queued(context: &CoordinatorContext, options: &BackgroundTaskOptio
     Ok(())
 }
 
-/// Polls monitoring observations. Holds the number of the last observation that this process exported for each model.
+/// Polls monitoring observations, with a number of requests that does not depend on the number of models.
 #[derive(Default)]
-pub struct ObservationPoller(Mutex<BTreeMap<String, u64>>);
+pub struct ObservationPoller(Mutex<PollerState>);
+
+#[derive(Default)]
+struct PollerState {
+    /// The number of the last observation that this process exported for each model.
+    exported: BTreeMap<String, u64>,
+    /// The update file of each model before its observations were last read.
+    updates: BTreeMap<String, Option<ObjectEntry>>,
+    polls: usize,
+}
 
 impl ObservationPoller {
     /// Exports new observations as metrics and queues their alerts. An unreadable history of one model does not block
     /// the others.
     pub async fn poll(&self, context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
-        let (last_read, mut exported, mut outcome) =
-            (key_value::scan_prefix::<u64>(context, LAST_READ_PREFIX).await?, self.0.lock().await, Ok(()));
+        let last_read = key_value::scan_prefix::<u64>(context, LAST_READ_PREFIX).await?;
+        let (state, mut outcome) = (&mut *self.0.lock().await, Ok(()));
+        state.polls += 1;
         for store in tenancy::list_stores(context).await {
-            let poll_store = async {
-                let (store, mut outcome) = (store?, Ok(()));
-                for name in store.registry.names().await? {
-                    let key = qualify_name(store.namespace(), &name);
-                    let (last_read, last_exported) = (last_read.get(&key).copied(), exported.entry(key).or_default());
-                    outcome = outcome.and(poll_model(&store, options, &name, last_read, last_exported).await);
+            outcome = outcome.and(async { state.poll_store(&store?, options, &last_read).await }.await);
+        }
+        outcome
+    }
+}
+
+impl PollerState {
+    async fn poll_store(
+        &mut self,
+        context: &CoordinatorContext,
+        options: &BackgroundTaskOptions,
+        last_read: &BTreeMap<String, u64>,
+    ) -> Result<(), ExecutionError> {
+        let models = list_observed_models(context.registry.json_store()).await?;
+        // A writer may die before it rewrites the update file, or be of an older release. Each poll therefore reads one more model.
+        let (turn, mut outcome) = (self.polls.checked_rem(models.len()), Ok(()));
+        for (index, (name, update)) in models.into_iter().enumerate() {
+            let key = qualify_name(context.namespace(), &name);
+            if is_remote(&context.store_root) && self.updates.get(&key) == Some(&update) && turn != Some(index) {
+                continue;
+            }
+            let poll = async {
+                // A model that is not published has no metrics or alerts.
+                if context.registry.versions(&name).await?.is_empty() {
+                    return Ok(());
                 }
-                outcome
+                poll_model(context, options, &name, last_read.get(&key).copied(), self.exported.entry(key.clone()).or_default())
+                    .await
             };
-            outcome = outcome.and(poll_store.await);
+            match poll.await {
+                Ok(()) => drop(self.updates.insert(key, update)),
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
         }
         outcome
     }

@@ -8,12 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use futures::future::try_join_all;
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use sheaf_cluster_requests::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, UPLOADS_DIR, check_id};
 use sheaf_cluster_requests::trigger::JobTemplate;
 use sheaf_data_formats::database::scope::EXTRACTS_DIR;
 use sheaf_data_storage::gc_roots::{GC_MARKER_DIR, GC_MARKER_VALIDITY, JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
 use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::pin::{MAX_CONCURRENT_LOOKUPS, MAX_CONCURRENT_OPENS};
 use sheaf_data_storage::stores::ObjectEntry;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, record_format};
 use sheaf_model_registry::models::{ModelRecord, ModelRegistry, rollback_stack, version_file};
@@ -32,6 +35,8 @@ const ASSUME_KILLED_AFTER_DAYS: u32 = 7;
 const JOB_HISTORY_DAYS: u32 = 30;
 /// The time after its last use for which an upload or download is retained. Queries and previews leave no GC roots.
 const TRANSFER_RETENTION: Duration = DAY;
+/// The number of models whose versions are read at the same time.
+const CONCURRENT_MODELS: usize = 8;
 
 /// The retention policy of a garbage collection. A limit of `None` retains everything of that kind.
 #[derive(Debug, Clone)]
@@ -113,11 +118,16 @@ pub async fn collect_garbage(
             format!("job {job} not found in the store; specify the full job ID"),
         ));
     }
-    for (job, files) in jobs {
-        collector.collect_job(&job, &files).await?;
-    }
-    for (name, files) in group_by_directory(collector.store.list("models").await?) {
-        collector.collect_model(&name, &files).await?;
+    collector.collect_jobs(jobs).await?;
+    let read = |(name, files): (String, Vec<ObjectEntry>)| async move {
+        let (protected, records) =
+            futures::try_join!(find_protected_versions(registry, &name), registry.list_versions(&name).err_into())?;
+        Ok::<_, ExecutionError>((name, files, protected, records))
+    };
+    let mut models =
+        stream::iter(group_by_directory(collector.store.list("models").await?)).map(read).buffered(CONCURRENT_MODELS).boxed();
+    while let Some((name, files, protected, records)) = models.try_next().await? {
+        collector.collect_model(&name, &files, protected, records).await?;
     }
     collector.collect_observations().await?;
     collector.sweep_documents().await?;
@@ -126,6 +136,39 @@ pub async fn collect_garbage(
         Warehouse::open(&collector.store.stores, &collector.store.base, &Default::default())?.delete_abandoned().await?;
     }
     Ok(collector.summary)
+}
+
+/// Returns the versions of a model that are always retained: those with an alias, those that one rollback restores, and
+/// the latest.
+async fn find_protected_versions(registry: &ModelRegistry, name: &str) -> Result<BTreeSet<u32>, ExecutionError> {
+    let (aliases, history) = (registry.aliases(name).await?, registry.history(name).await?);
+    let rollback_versions = aliases.keys().filter_map(|alias| rollback_stack(&history, alias).pop());
+    let aliased_versions: Vec<u32> = rollback_versions.chain(aliases.values().copied()).collect();
+    Ok(aliased_versions.into_iter().chain(registry.resolve_version(name).await?).collect())
+}
+
+/// What a job's directory says about its state.
+struct JobMarkers {
+    running_marker: Option<RunningMarker>,
+    has_process_ended: Option<bool>,
+    roots: Option<JobGcRoots>,
+}
+
+impl JobMarkers {
+    async fn read(store: &JsonStore, job: &str) -> Result<Self, ExecutionError> {
+        // Read in this order, because a job records its result as a root before it removes its running marker.
+        let running_marker: Option<RunningMarker> = store.read(&format!("jobs/{job}/{RUNNING_FILE}")).await?;
+        let has_process_ended = running_marker.as_ref().and_then(|marker| marker.process.as_ref()?.has_ended());
+        Ok(Self { running_marker, has_process_ended, roots: store.read(&format!("jobs/{job}/{ROOTS_FILE}")).await? })
+    }
+}
+
+/// The fate of a job.
+enum JobVerdict {
+    /// These files of its directory are removed.
+    Expired(Vec<ObjectEntry>),
+    /// It is retained with these documents.
+    Retained { documents: Vec<String>, is_unfinished: bool },
 }
 
 /// The state of one mark-and-sweep pass.
@@ -150,11 +193,12 @@ impl GarbageCollector<'_> {
         files.iter().all(|file| self.now_ms - file.modified_ms > age.as_millis() as i64)
     }
 
-    /// Counts a file in the summary and, unless this is a dry run, removes it.
-    async fn remove(&mut self, directory: &str, file: &ObjectEntry) -> Result<(), ExecutionError> {
-        self.summary.files += 1;
-        self.summary.bytes += file.bytes;
-        if self.policy.dry_run { Ok(()) } else { self.store.remove(&format!("{directory}/{}", file.name)).await }
+    /// Counts the files of a directory in the summary and, unless this is a dry run, removes them.
+    async fn remove(&mut self, directory: &str, files: &[ObjectEntry]) -> Result<(), ExecutionError> {
+        self.summary.files += files.len() as u64;
+        self.summary.bytes += files.iter().map(|file| file.bytes).sum::<u64>();
+        let locations = files.iter().map(|file| self.store.location(&format!("{directory}/{}", file.name)));
+        if self.policy.dry_run { Ok(()) } else { Ok(self.store.stores.delete_all(locations.collect()).await?) }
     }
 
     /// Marks the models that the job templates of triggers refer to as in use, and their Python bundles as reachable.
@@ -171,13 +215,62 @@ impl GarbageCollector<'_> {
         Ok(())
     }
 
-    /// Removes a job if it has expired or was abandoned. Otherwise marks the documents that it references.
-    async fn collect_job(&mut self, job: &String, files: &[ObjectEntry]) -> Result<(), ExecutionError> {
-        let directory = format!("jobs/{job}");
-        // Read in this order, because a job records its result as a root before it removes its running marker.
-        let mut running_marker: Option<RunningMarker> = self.store.read(&format!("{directory}/{RUNNING_FILE}")).await?;
-        let has_process_ended = running_marker.as_ref().and_then(|marker| marker.process.as_ref()?.has_ended());
-        let mut roots: Option<JobGcRoots> = self.store.read(&format!("{directory}/{ROOTS_FILE}")).await?;
+    /// Removes the jobs that have expired or were abandoned, and marks the documents that the others reference.
+    async fn collect_jobs(&mut self, jobs: BTreeMap<String, Vec<ObjectEntry>>) -> Result<(), ExecutionError> {
+        let store = self.store;
+        let read = |(job, files): (String, Vec<ObjectEntry>)| async move {
+            JobMarkers::read(store, &job).await.map(|markers| (job, files, markers))
+        };
+        let mut jobs = stream::iter(jobs).map(read).buffered(MAX_CONCURRENT_LOOKUPS).boxed();
+        let (mut expired, mut roots, mut finished) = (Vec::new(), Vec::new(), Vec::new());
+        while let Some((job, files, markers)) = jobs.try_next().await? {
+            match self.judge_job(&job, files, markers).await? {
+                JobVerdict::Expired(files) => {
+                    expired.extend(files.into_iter().map(|file| ObjectEntry { name: format!("{job}/{}", file.name), ..file }));
+                    self.summary.jobs.push(job.clone());
+                    finished.push(job);
+                }
+                JobVerdict::Retained { documents, is_unfinished } => {
+                    let files =
+                        documents.iter().map(|hash| format!("objects/{hash}.json")).chain([format!("jobs/{job}/model.json")]);
+                    roots.extend(files.map(|file| (file, is_unfinished)));
+                    self.reachable.extend(documents);
+                    finished.extend((!is_unfinished).then_some(job));
+                }
+            }
+        }
+
+        // Mark the hashes that the documents and the model record of each retained job contain.
+        let read = |(file, is_unfinished): (String, bool)| async move {
+            let bytes = store.read_bytes(&file).await?.unwrap_or_default();
+            record_format::check_version(&store.location(&file), &bytes)?;
+            Ok::<_, ExecutionError>((extract_hashes(&bytes), is_unfinished))
+        };
+        let mut roots = stream::iter(roots).map(read).buffered(MAX_CONCURRENT_OPENS).boxed();
+        while let Some((referenced, is_unfinished)) = roots.try_next().await? {
+            self.in_use.extend(referenced.iter().filter(|_| is_unfinished).cloned());
+            self.reachable.extend(referenced);
+        }
+
+        // Remove the roots files last. Without its own, a directory would look like a job of an older release.
+        let (last, first): (Vec<_>, Vec<_>) =
+            expired.into_iter().partition(|file| file.name.split_once('/').is_some_and(|(_, name)| name == ROOTS_FILE));
+        self.remove("jobs", &first).await?;
+        self.remove("jobs", &last).await?;
+        for job in finished {
+            self.prune(&format!("jobs/{job}")).await?;
+        }
+        Ok(())
+    }
+
+    /// Decides whether a job is retained. It ends one whose process was killed.
+    async fn judge_job(
+        &mut self,
+        job: &String,
+        files: Vec<ObjectEntry>,
+        markers: JobMarkers,
+    ) -> Result<JobVerdict, ExecutionError> {
+        let JobMarkers { mut running_marker, has_process_ended, mut roots } = markers;
         if has_process_ended == Some(true) {
             if !self.policy.dry_run {
                 dead_jobs::end_job(self.store, job, "its process was killed").await?;
@@ -191,12 +284,12 @@ impl GarbageCollector<'_> {
         // A job that is not durable cannot resume, so a long time without writes means that its process was killed.
         let is_killed = has_process_ended.is_none()
             && running_marker.as_ref().is_some_and(|running_marker| !running_marker.durable)
-            && self.all_older_than(files, DAY * ASSUME_KILLED_AFTER_DAYS);
+            && self.all_older_than(&files, DAY * ASSUME_KILLED_AFTER_DAYS);
         let is_abandoned = is_killed || self.policy.abandoned.contains(job);
         // A job of an older release has no roots file, so it may still be running if its files are recent.
         let is_recent_legacy_job = roots.is_none()
             && files.iter().any(|file| file.name != "published.json")
-            && !self.all_older_than(files, DAY * JOB_HISTORY_DAYS);
+            && !self.all_older_than(&files, DAY * JOB_HISTORY_DAYS);
         let is_unfinished = !is_abandoned
             && (running_marker.is_some() || is_recent_legacy_job || roots.as_ref().is_some_and(|roots| !roots.finished));
         // A job is retained while its records are needed to find its staged files.
@@ -206,19 +299,12 @@ impl GarbageCollector<'_> {
             && !dead_jobs::try_remove_staged_outputs(self.store, job, self.outputs).await;
         let has_kept_model = self.policy.keeps_job_models && files.iter().any(|file| file.name == "model.json");
         let has_expired =
-            !has_staged_files && !has_kept_model && self.policy.jobs.is_some_and(|age| self.all_older_than(files, age));
+            !has_staged_files && !has_kept_model && self.policy.jobs.is_some_and(|age| self.all_older_than(&files, age));
         // Remove a job that has ended, is not referenced, and was abandoned or has expired.
         if !is_unfinished && !self.in_use.contains(job) && (is_abandoned || has_expired) {
             // Ending the job has changed its files.
-            let files = if has_process_ended == Some(true) { self.store.list(&directory).await? } else { files.to_vec() };
-            // Remove the roots file last. Without it, the directory would look like a job of an older release.
-            for file in
-                files.iter().filter(|file| file.name != ROOTS_FILE).chain(files.iter().filter(|file| file.name == ROOTS_FILE))
-            {
-                self.remove(&directory, file).await?;
-            }
-            self.summary.jobs.push(job.clone());
-            return self.prune(&directory).await;
+            let files = if has_process_ended == Some(true) { self.store.list(&format!("jobs/{job}")).await? } else { files };
+            return Ok(JobVerdict::Expired(files));
         }
         // A job that may be running can have written documents that nothing references yet, so move the horizon back to
         // its start.
@@ -231,78 +317,69 @@ impl GarbageCollector<'_> {
                 (self.horizon_ms, self.summary.oldest_running_job) = (start_ms, Some(job.clone()));
             }
         }
-        // Mark the job's documents, and the hashes that they and its model record contain.
-        let documents = roots.map(|roots| roots.documents).unwrap_or_default();
-        for file in documents.iter().map(|hash| format!("objects/{hash}.json")).chain([format!("{directory}/model.json")]) {
-            let bytes = self.store.read_bytes(&file).await?.unwrap_or_default();
-            record_format::check_version(&self.store.location(&file), &bytes)?;
-            let referenced = extract_hashes(&bytes);
-            self.in_use.extend(referenced.iter().filter(|_| is_unfinished).cloned());
-            self.reachable.extend(referenced);
-        }
-        self.reachable.extend(documents);
-        if is_unfinished { Ok(()) } else { self.prune(&directory).await }
-    }
-
-    /// Returns the versions that are always retained: those with an alias, those that one rollback restores, and the
-    /// latest.
-    async fn protected_versions(&self, name: &str) -> Result<BTreeSet<u32>, ExecutionError> {
-        let (aliases, history) = (self.registry.aliases(name).await?, self.registry.history(name).await?);
-        let rollback_versions = aliases.keys().filter_map(|alias| rollback_stack(&history, alias).pop());
-        let aliased_versions: Vec<u32> = rollback_versions.chain(aliases.values().copied()).collect();
-        Ok(aliased_versions.into_iter().chain(self.registry.resolve_version(name).await?).collect())
+        Ok(JobVerdict::Retained { documents: roots.map(|roots| roots.documents).unwrap_or_default(), is_unfinished })
     }
 
     /// Removes the expired versions of a model with their exports, and marks the documents of the other versions.
-    async fn collect_model(&mut self, name: &str, files: &[ObjectEntry]) -> Result<(), ExecutionError> {
-        let (directory, mut protected) = (format!("models/{name}"), self.protected_versions(name).await?);
-        let (mut removed_exports, mut exports) = (Vec::new(), BTreeSet::new());
-        for (rank, version) in self.registry.versions(name).await?.into_iter().rev().enumerate() {
-            let Some(record) = ModelRecord::read(self.store, &version_file(name, version)).await? else { continue };
-            let is_old = self.policy.versions.is_some_and(|max_versions| rank >= max_versions.max(1));
-            let file = files.iter().find(|file| format!("{directory}/{}", file.name) == version_file(name, version));
-            // Remove an old version unless it is protected or in use. The aliases are read before and after the
-            // removal, to detect a concurrent promotion.
-            if let Some(file) = file.filter(|_| {
-                is_old
-                    && !protected.contains(&version)
-                    && !self.in_use.contains(&record.artifact)
-                    && !self.in_use.contains(&record.pinned_reference())
-            }) {
-                let aliases = self.registry.aliases(name).await?;
-                if !aliases.values().any(|aliased_version| *aliased_version == version) {
-                    self.remove(&directory, file).await?;
-                    if self.registry.aliases(name).await? == aliases || self.policy.dry_run {
-                        self.summary.versions.push(record.pinned_reference());
-                        removed_exports.extend(record.exports.into_values().map(|export| export.file));
-                        continue;
-                    }
-                    // The aliases changed, so this version may just have been promoted. Restore it.
-                    self.store.create(&version_file(name, version), &VersionedRecord::new(&record)).await?;
-                }
+    async fn collect_model(
+        &mut self,
+        name: &str,
+        files: &[ObjectEntry],
+        mut protected: BTreeSet<u32>,
+        records: Vec<(u32, ModelRecord)>,
+    ) -> Result<(), ExecutionError> {
+        let directory = format!("models/{name}");
+        let listed: BTreeMap<String, &ObjectEntry> =
+            files.iter().map(|file| (format!("{directory}/{}", file.name), file)).collect();
+        let (mut expired, mut retained) = (BTreeMap::new(), Vec::new());
+        for (rank, (version, record)) in records.into_iter().rev().enumerate() {
+            let is_expired = self.policy.versions.is_some_and(|max_versions| rank >= max_versions.max(1))
+                && listed.contains_key(&version_file(name, version))
+                && !protected.contains(&version)
+                && !self.in_use.contains(&record.artifact)
+                && !self.in_use.contains(&record.pinned_reference());
+            if is_expired {
+                expired.insert(version, record);
+            } else {
+                // Protect the version that this one was warm-started from, which comes later in this loop.
+                protected.extend(
+                    record.warm_start.iter().filter(|parent| parent.name == record.name).filter_map(|parent| parent.version),
+                );
+                retained.push(record);
             }
-            // The version is retained, so protect the version that it was warm-started from, which comes later in this
-            // loop.
-            protected
-                .extend(record.warm_start.iter().filter(|parent| parent.name == record.name).filter_map(|parent| parent.version));
+        }
+
+        // The aliases are read before and after the removal, to detect a concurrent promotion.
+        if !expired.is_empty() {
+            let aliases = self.registry.aliases(name).await?;
+            let mut is_promoted = aliases.values().any(|version| expired.contains_key(version));
+            if !is_promoted {
+                let files: Vec<_> = expired.keys().map(|version| listed[&version_file(name, *version)].clone()).collect();
+                self.remove(&directory, &files).await?;
+                is_promoted = !self.policy.dry_run && self.registry.aliases(name).await? != aliases;
+            }
+            while is_promoted && let Some((version, record)) = expired.pop_last() {
+                self.store.create(&version_file(name, version), &VersionedRecord::new(&record)).await?;
+                retained.push(record);
+            }
+        }
+        self.summary.versions.extend(expired.values().rev().map(ModelRecord::pinned_reference));
+
+        let mut unused_exports: BTreeSet<String> =
+            expired.into_values().flat_map(|record| record.exports.into_values()).map(|export| export.file).collect();
+        for record in retained {
             // Reproducing the model, or scoring with some of its tables, reads the uploads that it was trained on.
             self.reachable.extend(record.job.tables.iter().flat_map(|table| extract_hashes(table.path.as_bytes())));
             let kept_extracts = record.result.extracts.iter().filter_map(|extract| extract.location.as_ref());
             self.reachable.extend(kept_extracts.flat_map(|location| extract_hashes(location.as_bytes())));
             self.reachable.extend(record.blobs);
-            exports.extend(record.exports.into_values().map(|export| export.file));
-            self.reachable.extend(
-                [Some(record.artifact), record.training_profile, record.warm_start.map(|parent| parent.artifact)]
-                    .into_iter()
-                    .flatten(),
-            );
+            // An export file may be shared with a removed version.
+            unused_exports.retain(|file| record.exports.values().all(|export| export.file != *file));
+            let documents = [Some(record.artifact), record.training_profile, record.warm_start.map(|parent| parent.artifact)];
+            self.reachable.extend(documents.into_iter().flatten());
         }
-        // An export file may be shared with a retained version.
-        removed_exports.retain(|export| !exports.contains(export));
-        for file in files.iter().filter(|file| removed_exports.contains(&format!("{directory}/{}", file.name))) {
-            self.remove(&directory, file).await?;
-        }
-        Ok(())
+        let files: Vec<ObjectEntry> = unused_exports.iter().filter_map(|file| listed.get(file).copied().cloned()).collect();
+        self.remove(&directory, &files).await
     }
 
     /// Removes expired observations.
@@ -315,9 +392,7 @@ impl GarbageCollector<'_> {
             let last_sequence = observation::ObservationLog::for_model(self.store, &name).read_hint().await?;
             files.retain(|file| file.name.trim_end_matches(".json").parse().is_ok_and(|number: u64| number < last_sequence));
             files.retain(|file| self.all_older_than(std::slice::from_ref(file), age));
-            for file in &files {
-                self.remove(&format!("{}/{name}", observation::OBSERVATIONS_DIR), file).await?;
-            }
+            self.remove(&format!("{}/{name}", observation::OBSERVATIONS_DIR), &files).await?;
         }
         Ok(())
     }
@@ -369,8 +444,8 @@ impl GarbageCollector<'_> {
         last_used: Option<&ObjectEntry>,
     ) -> Result<(), ExecutionError> {
         // A dry run only counts the files, so it needs no GC marker.
-        while let Some(file) = garbage.pop_if(|_| self.policy.dry_run) {
-            self.remove(directory, &file).await?;
+        if self.policy.dry_run {
+            return self.remove(directory, &garbage).await;
         }
         while !garbage.is_empty() {
             let marker = format!("{GC_MARKER_DIR}/{}.json", ulid::Ulid::new());
@@ -387,8 +462,12 @@ impl GarbageCollector<'_> {
     /// A job that an older release accepted may still be queued in the coordinator's log, with nothing in the store but
     /// its request. Such a request has no `cause` key.
     async fn exclude_legacy_requests(&mut self, mut garbage: Vec<ObjectEntry>) -> Result<Vec<ObjectEntry>, ExecutionError> {
-        for file in &garbage {
-            let bytes = self.store.read_bytes(&format!("objects/{}", file.name)).await?.unwrap_or_default();
+        let store = self.store;
+        let read = |file: ObjectEntry| async move {
+            store.read_bytes(&format!("objects/{}", file.name)).await.map(|bytes| (file, bytes.unwrap_or_default()))
+        };
+        let mut documents = stream::iter(garbage.clone()).map(read).buffered(MAX_CONCURRENT_OPENS).boxed();
+        while let Some((file, bytes)) = documents.try_next().await? {
             if bytes.starts_with(b"{\"order\":")
                 && serde_json::from_slice(&bytes).is_ok_and(|request: serde_json::Value| request.get("cause").is_none())
             {
@@ -407,18 +486,30 @@ impl GarbageCollector<'_> {
         last_used: Option<&ObjectEntry>,
     ) -> Result<(), ExecutionError> {
         let start = Instant::now();
-        while let Some(file) = garbage.pop_if(|_| start.elapsed() < GC_MARKER_VALIDITY) {
-            let listed = last_used.unwrap_or(&file);
-            let location = self.store.location(&format!("{directory}/{}", listed.name));
-            let written_ms = self.store.stores.modified_ms(&location).await?;
-            // Check the time again, because the lookup may have stalled for so long that writers no longer wait for the
-            // marker.
-            if written_ms.is_some_and(|written_ms| written_ms <= listed.modified_ms) && start.elapsed() < GC_MARKER_VALIDITY * 10
-            {
-                self.remove(directory, &file).await?;
+        while !garbage.is_empty() && start.elapsed() < GC_MARKER_VALIDITY {
+            // The file that shows a new use is the first, and is removed on its own.
+            let kept = usize::from(last_used.is_some() && garbage.len() > 1);
+            let batch = garbage.split_off(garbage.len().saturating_sub(MAX_CONCURRENT_LOOKUPS).max(kept));
+            let unused = match last_used {
+                Some(file) if self.is_unchanged(directory, file).await? => batch,
+                Some(_) => continue,
+                None => {
+                    let checks = try_join_all(batch.iter().map(|file| self.is_unchanged(directory, file))).await?;
+                    batch.into_iter().zip(checks).filter_map(|(file, is_unchanged)| is_unchanged.then_some(file)).collect()
+                }
+            };
+            // Check the time again, because a lookup may have stalled for so long that writers no longer wait for the marker.
+            if start.elapsed() < GC_MARKER_VALIDITY * 10 {
+                self.remove(directory, &unused).await?;
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a file exists, and has not been written since it was listed.
+    async fn is_unchanged(&self, directory: &str, listed: &ObjectEntry) -> Result<bool, ExecutionError> {
+        let written_ms = self.store.stores.modified_ms(&self.store.location(&format!("{directory}/{}", listed.name))).await?;
+        Ok(written_ms.is_some_and(|written_ms| written_ms <= listed.modified_ms))
     }
 
     /// Removes empty directories, unless this is a dry run.
@@ -432,7 +523,7 @@ fn group_by_directory(files: Vec<ObjectEntry>) -> BTreeMap<String, Vec<ObjectEnt
     let mut directories = BTreeMap::<_, Vec<_>>::new();
     for file in &files {
         if let Some((directory, name)) = file.name.split_once('/') {
-            directories.entry(directory.to_owned()).or_default().push(ObjectEntry { name: name.to_owned(), ..*file });
+            directories.entry(directory.to_owned()).or_default().push(ObjectEntry { name: name.to_owned(), ..file.clone() });
         }
     }
     directories

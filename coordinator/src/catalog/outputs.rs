@@ -244,9 +244,10 @@ pub async fn refresh_columns(
 /// Describes existing files as an external table.
 pub async fn inspect_files(execution: &ExecutionContext, spec: &TableSpec) -> Result<CatalogTable, ExecutionError> {
     let mut table = CatalogTable::new(TableFormat::Delta, spec.path.clone(), TableOwnership::External);
-    if execution.stores.size(&spec.path).await?.is_none()
-        && let Some((schema, partition_by)) = read_definition(&execution.stores, &spec.path).await?
-    {
+    // Looking for the log of a single file may fail.
+    let is_directory = async { Ok::<_, ExecutionError>(execution.stores.size_once(&spec.path).await?.is_none()) };
+    let (is_directory, definition) = futures::join!(is_directory, Box::pin(read_definition(&execution.stores, &spec.path)));
+    if is_directory? && let Some((schema, partition_by)) = definition? {
         return Ok(CatalogTable { columns: list_columns(&schema, &[]), partition_by, ..table });
     }
     let opened = Box::pin(open_table(execution.inference(), spec)).await?;

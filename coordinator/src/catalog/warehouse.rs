@@ -13,10 +13,10 @@
 
 use sheaf_data_output::{MARKER, OutputMarker};
 use sheaf_data_storage::json_store::{JsonStore, join};
-use sheaf_data_storage::stores::{StoreRegistry, is_remote};
+use sheaf_data_storage::stores::{ObjectEntry, StoreRegistry, is_remote};
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::catalog::{CatalogSettings, DEFAULT_DATABASE};
-use sheaf_model_registry::versioned::{VersionedRecord, read_versioned};
+use sheaf_model_registry::versioned::{VersionedRecord, read_listed};
 use sheaf_table_spec::TableFormat;
 
 use super::inherited;
@@ -84,7 +84,12 @@ impl Warehouse {
         Ok(Self { files: JsonStore { stores: stores.clone(), base }, store, may_inherit })
     }
 
+    /// Returns the state, which is read only once if the stores have a read cache.
     pub async fn load(&self) -> Result<CatalogState, ExecutionError> {
+        self.files.stores.read_once(&format!("{} {}", self.files.base, self.may_inherit), self.load_current()).await
+    }
+
+    async fn load_current(&self) -> Result<CatalogState, ExecutionError> {
         let (_, mut state, _) = Box::pin(self.load_latest()).await?;
         Box::pin(self.apply_replacements(&mut state)).await?;
         Ok(state)
@@ -93,10 +98,10 @@ impl Warehouse {
     /// Returns the latest version, its state, and whether its file still lists a table whose directory is gone.
     async fn load_latest(&self) -> Result<(u32, CatalogState, bool), ExecutionError> {
         for _ in 0..MAX_CONFLICTS {
-            let version = self.files.list_numbers(CATALOG_DIR, "").await?.pop().unwrap_or(0);
-            let stored = match version {
-                0 => Some(CatalogState::default()),
-                _ => read_versioned(&self.files, &version_file(version)).await?,
+            let parse = |file: ObjectEntry| Some((file.name.strip_suffix(".json")?.parse::<u32>().ok()?, file));
+            let (version, stored) = match self.files.list(CATALOG_DIR).await?.into_iter().filter_map(parse).max() {
+                None => (0, Some(CatalogState::default())),
+                Some((version, file)) => (version, read_listed(&self.files, CATALOG_DIR, &file).await?),
             };
             let Some(mut state) = stored else { continue };
             let is_stale = self.may_inherit && inherited::discover(&self.files, &mut state).await?;
@@ -187,9 +192,9 @@ impl Warehouse {
             Box::pin(self.update(&ulid::Ulid::new().to_string(), &|_: &mut CatalogState| Ok(()))).await?;
         }
         // The files of other tables are committed after a claim, and deleted before its release.
-        let was_taken = self.load().await?.is_taken(&directory);
+        let was_taken = self.load_current().await?.is_taken(&directory);
         let vacancy = self.check_vacant(&location).await;
-        let state = self.load().await?;
+        let state = self.load_current().await?;
         let is_shared =
             state.objects.values().filter_map(CatalogObject::as_table).any(|table| overlaps(&table.location, &location));
         if was_taken || is_shared || state.is_taken(&directory) {

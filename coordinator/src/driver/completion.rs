@@ -11,6 +11,7 @@ use sheaf_cluster_scheduler::id::JobId;
 use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
 use sheaf_data_storage::documents::join;
 use sheaf_data_storage::gc_roots::{ROOTS_FILE, RUNNING_FILE};
+use sheaf_data_storage::stores::is_remote;
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind, truncate_message};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
@@ -34,8 +35,9 @@ const STAGING_CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn complete_job(context: &CoordinatorContext, job: &JobId, end: JobEnd) {
     let JobEnd { outcome, event: end_event } = end;
     context.fleet.end_job(job).await;
+    let has_succeeded = matches!(outcome, JobOutcome::Succeeded { .. });
     // A job must be able to end during an outage, for example if it is cancelled.
-    if context.store_health.find_outage().is_none() {
+    if !has_succeeded && context.store_health.find_outage().is_none() {
         job_log::store_log(context, job).await;
     }
     crash::crash_point("before-end");
@@ -57,23 +59,26 @@ pub(super) async fn complete_job(context: &CoordinatorContext, job: &JobId, end:
     context.feeds.record_job_end();
     context.metrics.job_ended(job, &end_event.state);
     info!(%job, state = end_event.state, "job ended");
-    delete_temporary_files(context, job).await;
-    context.events.send(scheduler_event);
-    job_activity::store_final(context, job).await;
+    let clean_up = futures::future::join(Box::pin(delete_temporary_files(context, job)), job_activity::store_final(context, job));
+    // On an object store, cleaning takes as long as a small job. If it is interrupted, the next leader continues it.
+    if has_succeeded && context.is_durable && is_remote(&context.store_root) {
+        context.events.send(scheduler_event);
+        job_log::end_feed(context, job, end_event.clone());
+        clean_up.await;
+    } else {
+        clean_up.await;
+        context.events.send(scheduler_event);
+    }
     job_log::end_log(context, job, end_event).await;
 }
 
 /// Deletes the checkpoints and intermediate data of a job whose end is committed.
 async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
-    remove_staged_outputs(context, job).await;
-    for subdirectory in INTERMEDIATE_DIRS {
-        let directory = join(&context.store_root, &format!("jobs/{job}/{subdirectory}"));
-        let result = context.execution.stores.delete_directory(&directory).await;
-        let result = result.map(drop).map_err(ExecutionError::from);
-        context
-            .warn_unless_term_ended(job, DiagnosticCode::CleanupFailed, "could not delete the job's intermediate data", result)
-            .await;
-    }
+    let deletion = dead_jobs::delete_intermediate_data(context.registry.json_store(), &job.0);
+    let ((), result) = futures::join!(remove_staged_outputs(context, job), deletion);
+    context
+        .warn_unless_term_ended(job, DiagnosticCode::CleanupFailed, "could not delete the job's intermediate data", result)
+        .await;
     let result = release_gc_roots(context, job).await;
     let message = "could not mark the job as ended in the store; it counts as running until the coordinator restarts";
     context.warn_unless_term_ended(job, DiagnosticCode::RecordNotSaved, message, result).await;
@@ -167,7 +172,7 @@ async fn finalize_log(context: &CoordinatorContext, job: &JobId) -> Result<(), E
     let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await?;
     let Some(JobRecord { state: JobState::Ended(outcome), ended: Some(ended_at), .. }) = record else { return Ok(()) };
     let last_line = describe_end(&JobEnd::new(outcome, String::new()).event, ended_at.0);
-    let _guard = context.feeds.lock_for_storing().await;
+    let _guard = context.feeds.lock_for_storing(job).await;
     job_log::finalize_stored_log(context.registry.json_store(), job, last_line).await
 }
 
@@ -178,9 +183,10 @@ pub(super) struct JobEnd {
 }
 
 impl JobEnd {
-    /// Stores the result of a driver, if it has one.
+    /// Stores the result of a driver and the job's log, if it has a result.
     pub(super) async fn store_result(
         context: &CoordinatorContext,
+        job: &JobId,
         result: Result<DriverOutput, DriverStopReason>,
     ) -> Result<Self, ExecutionError> {
         let DriverOutput { result, violation } = match result {
@@ -188,7 +194,8 @@ impl JobEnd {
             Err(DriverStopReason::Cancel) => return Ok(Self::new(JobOutcome::Cancelled, String::new())),
             Err(DriverStopReason::Fail(error)) => return Err(error),
         };
-        let document = context.documents.put_record(&result).await.map_err(|error| error.context("store the job's result"))?;
+        let (document, _) = futures::join!(context.documents.put_record(&result), job_log::store_log(context, job));
+        let document = document.map_err(|error| error.context("store the job's result"))?;
         let outcome = match violation {
             None => JobOutcome::Succeeded { result: document },
             Some(message) => {

@@ -1,7 +1,7 @@
 //! The phase journal, from which a job's driver resumes after a coordinator restart or a failover.
 //!
-//! Each finished phase stores its result, warnings and timings as a document in the store, and the Raft log records the
-//! document's hash. A resumed job therefore reports the same result as an uninterrupted one.
+//! Each finished phase stores its result, warnings and timings as a document. The Raft log has a small one itself, and
+//! the hash of any other in the store. A resumed job therefore reports the same result as an uninterrupted one.
 //!
 //! After an upgrade to another numeric version, the job starts again. The log cannot forget phases, so the new run takes
 //! the next phase numbers.
@@ -95,7 +95,7 @@ impl PhaseJournal {
         phase < self.first_phase && self.entered_at(phase).is_some() && self.name(phase) == Some(name)
     }
 
-    /// Returns the document hash of a finished phase.
+    /// Returns the reference to the document of a finished phase.
     pub fn document(&self, phase: u32) -> Option<&String> {
         self.phases.get(&phase)?.finished.as_ref().map(|finished| &finished.document)
     }

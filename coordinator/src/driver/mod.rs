@@ -212,6 +212,7 @@ impl JobDriver {
         outages: &OutageWatch,
     ) -> Result<DriverOutput, ExecutionError> {
         let spec = tenancy::load_spec(&context, &record).await?;
+        context.execution.stores.meter().begin().finish(spec.validation_requests);
         outages.add_request(&context, &spec.request);
         tenancy::recover_submission_record(&context, &job, &record, &spec).await?;
         // The permission may have been withdrawn while the job was queued.
@@ -371,7 +372,7 @@ impl JobDriver {
         Ok(Some(value))
     }
 
-    /// Reports the start of a phase. Returns the hash of its journaled result if it has one, and otherwise logs its start.
+    /// Reports the start of a phase. Returns the reference to its journaled result if it has one, and otherwise logs its start.
     async fn start_phase(&mut self, phase: &str, detail: &str) -> Result<Option<String>, ExecutionError> {
         // Qualify the name when the phase works on other rows than the job's own.
         let phase = match self.dataset_role {
@@ -419,7 +420,8 @@ impl JobDriver {
         let seconds = open.seconds();
         let (warnings, timings) = (self.warnings[open.first_warning..].to_vec(), self.timings[open.first_timing..].to_vec());
         let run = self.journal.current_run();
-        let document = self.context.documents.put_record(&JournaledPhase { value, run, warnings, timings, seconds }).await?;
+        let document =
+            self.context.documents.put_unless_small(&JournaledPhase { value, run, warnings, timings, seconds }).await?;
         let entry = ClusterLogEntry::PhaseFinished { job: self.job.clone(), number: self.phase_number, document, now: now() };
         self.context.propose(entry).await?;
         crash::crash_point("after-journal");
@@ -507,7 +509,8 @@ impl JobDriver {
         let (store, job_directory) = (self.context.store_root.clone(), self.temporary_directory());
         let blobs = BlobLocations { store, job_directory, stage: number, keeps_model: phase == fitting::TRAIN_PHASE };
         let spec = spec.with_blob_locations(blobs);
-        let spec_hash = self.spec_writer.put(&self.context.documents, &spec).await?;
+        let held_spec = self.spec_writer.hold(&self.context.documents, &spec)?;
+        let work = self.context.execution.stores.meter().begin();
         let (reply, stage_result) = oneshot::channel();
         let aggregator = start_aggregator(
             (stage.clone(), &phase),
@@ -524,7 +527,7 @@ impl JobDriver {
             phase: phase.clone(),
             is_concurrent,
             plan: plan.with_phase(&phase),
-            spec_hash,
+            spec_hash: held_spec.spec.hash.clone(),
             user_code_scope: self.user_code_scope.clone(),
             spec: Arc::new(spec),
             aggregator: aggregator.clone(),
@@ -536,7 +539,7 @@ impl JobDriver {
         // Wait for the stage's result while writing its checkpoints. The writer returns only on failure.
         tokio::select! {
             stage_result = stage_result => match stage_result {
-                Ok(stage_result) => stage_result,
+                Ok(stage_result) => stage_result.inspect(|stage| work.finish(stage.timings.count_store_requests())),
                 // The reply is dropped only if the event loop has ended. The term is then over, and the job resumes
                 // under the next leader.
                 Err(_) => std::future::pending().await,

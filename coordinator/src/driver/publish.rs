@@ -36,15 +36,14 @@ pub(super) async fn publish(
         }
         return Ok(DriverOutput { result, violation });
     }
-    let artifact_hash = driver.context.documents.put(artifact).await?;
     // Computing the profile can run a stage, during which the job could be stopped although its model is already published.
-    let training_profile = match driver.decided_document() {
-        Some(document) => document.clone(),
+    let (artifact_hash, training_profile) = match driver.decided_document() {
+        Some(document) => (driver.context.documents.put(artifact).await?, document.clone()),
         None => {
             let trained_job = Box::new(Job { split: resolved_split.clone(), ..Job::clone(job) });
             let model = ProfiledModel { job: &trained_job, artifact, plan: dataset_plan, dataset, series: series.as_deref() };
             let profile = Box::pin(model.compute_profile(driver, report.split_row_counts(), report.take_profile())).await?;
-            driver.context.documents.put(&profile).await?
+            futures::try_join!(driver.context.documents.put(artifact), driver.context.documents.put(&profile))?
         }
     };
     let schema = &artifact.pipeline.schema;

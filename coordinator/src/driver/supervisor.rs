@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, TryFutureExt as _};
 use sheaf_cluster_scheduler::SchedulerEvent;
 use sheaf_cluster_scheduler::id::JobId;
 use sheaf_cluster_scheduler::replicated_state::{FailKind, JobOutcome, JobRecord};
+use sheaf_data_storage::stores::meter::{RequestCounts, RequestMeter};
 use sheaf_errors::{ErrorCode, ExecutionError};
+use sheaf_model_registry::job_result::StoreRequests;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tracing::{Instrument as _, debug, error_span, info};
@@ -116,7 +118,7 @@ async fn drive_job(
                     return JobEnd::from_outcome(&context, outcome).await;
                 }
                 let result = run_until_stopped(&context, (&job, record), (&effects, &outages), stop_receiver).await;
-                JobEnd::store_result(&context, result).await
+                JobEnd::store_result(&context, &job, result).await
             };
             let end = tokio::select! {
                 end = run => end.unwrap_or_else(JobEnd::from_failure),
@@ -159,7 +161,16 @@ async fn run_until_stopped(
 ) -> Result<DriverOutput, DriverStopReason> {
     let _documents = tenancy::share_documents(context, job);
     let stop_gate = StopGate::new(record.is_committing());
-    let run = JobDriver::run(context.clone(), (job.clone(), record), effects.clone(), stop_gate.clone(), outages);
+    let meter = RequestMeter::default();
+    let metered = context.with_stores(context.execution.stores.with_meter(meter.clone()));
+    let run = Box::pin(JobDriver::run(metered, (job.clone(), record), effects.clone(), stop_gate.clone(), outages));
+    let run = meter.scope(run).map_ok(|mut output| {
+        let mut counts = meter.read();
+        counts.add_later(context.feeds.timelines.count_query_requests(job));
+        let RequestCounts { requests, bytes, rounds } = counts;
+        output.result.store_requests = (requests > 0).then_some(StoreRequests { requests, bytes, rounds });
+        output
+    });
     tokio::select! {
         // A job that is already stopped must not start.
         biased;

@@ -199,12 +199,9 @@ async fn write_and_commit(
     let narrows_timestamps = copies_timestamps(&input_schema, &schema);
     let prepared_rows = source.rows();
     let (stores, attempt) = (&driver.context.execution.stores, driver.context.epoch);
-    dead_jobs::record_output(&driver.context, driver.phase_number, destination).await?;
-    let mut output = match driver.context.is_durable {
-        true => destination.open_attempt(stores, attempt).await?,
-        // No other leader can resume this job, so its files need not survive an interruption.
-        false => destination.open(stores).await?,
-    };
+    let record = dead_jobs::record_output(&driver.context, driver.phase_number, destination);
+    // No other leader can resume a job that is not durable, so its files need not survive an interruption.
+    let mut output = Box::pin(destination.open_after(stores, driver.context.is_durable.then_some(attempt), record)).await?;
     output.warnings.iter().for_each(|warning| driver.warn(warning));
     // A Delta Lake table requires its own file layout.
     let layout = match output.plan_layout(Arc::clone(&schema)).await {
@@ -259,7 +256,7 @@ async fn write_and_commit(
         driver.warn(warning);
     }
     let commit = output::StagedCommit { attempt, files, layout, scope: destination.scope.clone() };
-    let document = driver.context.documents.put_record(&commit).await?;
+    let document = driver.context.documents.put_unless_small(&commit).await?;
     // If the term ends here, the decision may be logged nevertheless. The supervisor then leaves the files alone.
     driver.decide_commit(Some(document)).await?;
     let output = driver

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use sheaf_cluster_scheduler::id::JobId;
 use sheaf_data_output::OutputTarget;
 use sheaf_data_storage::gc_roots::{JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
-use sheaf_data_storage::json_store::JsonStore;
-use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_data_storage::json_store::{JsonStore, join};
+use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::{DiagnosticCode, ExecutionError};
 use sheaf_proto::v1;
 
@@ -69,6 +69,22 @@ pub(crate) async fn try_remove_staged_outputs(store: &JsonStore, job: &str, acce
     false
 }
 
+/// Deletes the [`INTERMEDIATE_DIRS`] of a job, in an object store with one listing.
+pub(crate) async fn delete_intermediate_data(store: &JsonStore, job: &str) -> Result<(), ExecutionError> {
+    let directory = store.location(&format!("jobs/{job}"));
+    if is_remote(&directory) {
+        let mut files = store.stores.list_entries(&directory).await?;
+        files.retain(|file| file.name.split_once('/').is_some_and(|(name, _)| INTERMEDIATE_DIRS.contains(&name)));
+        return Ok(store.stores.delete_all(files.iter().map(|file| join(&directory, &file.name)).collect()).await?);
+    }
+    // A directory that cannot be deleted must not keep the others.
+    let delete = async |name: &str| store.stores.delete_directory(&join(&directory, name)).await.map(drop);
+    Ok(futures::future::join_all(INTERMEDIATE_DIRS.map(|name| Box::pin(delete(name))))
+        .await
+        .into_iter()
+        .collect::<Result<(), _>>()?)
+}
+
 /// Marks a dead job as failed unless it has ended, and deletes its intermediate data. It can be repeated.
 pub(crate) async fn end_job(store: &JsonStore, job: &str, reason: &str) -> Result<(), ExecutionError> {
     let roots_file = format!("jobs/{job}/{ROOTS_FILE}");
@@ -77,10 +93,7 @@ pub(crate) async fn end_job(store: &JsonStore, job: &str, reason: &str) -> Resul
         job_log::finalize_stored_log(store, &JobId(job.to_owned()), describe_end(&end, now().0)).await?;
         store.write(&roots_file, &JobGcRoots { finished: true, ..roots }).await?;
     }
-    for subdirectory in INTERMEDIATE_DIRS {
-        let directory = store.location(&format!("jobs/{job}/{subdirectory}"));
-        store.stores.delete_directory(&directory).await?;
-    }
+    delete_intermediate_data(store, job).await?;
     store.remove(&format!("jobs/{job}/{RUNNING_FILE}")).await
 }
 

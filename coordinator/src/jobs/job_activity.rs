@@ -139,7 +139,7 @@ pub async fn read_stored(context: &CoordinatorContext, job: &JobId) -> Result<Jo
 /// Stores a snapshot. Only the final one is written after the job's end.
 async fn store_snapshot(context: &CoordinatorContext, job: &JobId, is_final: bool) {
     let write = async {
-        let _guard = context.feeds.lock_for_storing().await;
+        let _guard = context.feeds.lock_for_storing(job).await;
         let record =
             context.log.read_under_lease(|jobs| jobs.0.jobs.get(job).cloned()).await.map_err(ExecutionError::internal)?;
         let Some(record) = record.filter(|record| record.has_ended() == is_final) else { return Ok(()) };

@@ -22,7 +22,7 @@ use tracing::warn;
 
 use crate::clock::now;
 use crate::context::CoordinatorContext;
-use crate::job_events::{describe_end, is_end_line};
+use crate::job_events::{JobFeed, describe_end, is_end_line};
 use crate::jobs::job_activity;
 use crate::tenancy;
 
@@ -87,7 +87,7 @@ async fn read_lines(store: &JsonStore, file: &str) -> Result<Vec<v1::LogLine>, E
 /// Writes the current log lines of a job that has not ended, and returns whether that succeeded.
 pub async fn store_log(context: &CoordinatorContext, job: &JobId) -> bool {
     let write = async {
-        let _guard = context.feeds.lock_for_storing().await;
+        let _guard = context.feeds.lock_for_storing(job).await;
         let (lines, _, ended) = context.feeds.for_job(job).lines_since(0);
         if ended || lines.is_empty() {
             return Ok(());
@@ -106,15 +106,26 @@ pub async fn store_log(context: &CoordinatorContext, job: &JobId) -> bool {
 /// be the one in which the job ran.
 pub async fn end_log(context: &CoordinatorContext, job: &JobId, end_event: v1::JobEnded) {
     // The lock keeps the periodic task from writing the running log again before the feed has ended.
-    let _guard = context.feeds.lock_for_storing().await;
+    let _guard = context.feeds.lock_for_storing(job).await;
     let feed = context.feeds.for_job(job);
-    let last_line = v1::LogLine { phase: feed.phase_name(), ..describe_end(&end_event, now().0) };
+    let last_line = describe_last_line(&feed, &end_event);
     let (mut lines, _, ended) = feed.lines_since(0);
-    // A client that asked for the log just now may have ended the feed already.
+    // The feed may have been ended already, also by a client that asked for the log just now.
     lines.extend((!ended).then(|| last_line.clone()));
     let result = write_final_log(context.registry.json_store(), job, lines).await;
     feed.end_with_line(end_event, last_line);
     context.warn_unless_term_ended(job, DiagnosticCode::RecordNotSaved, STORE_FAILURE, result).await;
+}
+
+/// Sends the committed end of a job to its watchers before [`end_log`] has stored it.
+pub fn end_feed(context: &CoordinatorContext, job: &JobId, end_event: v1::JobEnded) {
+    let feed = context.feeds.for_job(job);
+    let last_line = describe_last_line(&feed, &end_event);
+    feed.end_with_line(end_event, last_line);
+}
+
+fn describe_last_line(feed: &JobFeed, end_event: &v1::JobEnded) -> v1::LogLine {
+    v1::LogLine { phase: feed.phase_name(), ..describe_end(end_event, now().0) }
 }
 
 /// Writes the final log of a job that ended under a leader that left a running log behind. `last_line` is used if that

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_cluster_scheduler::SchedulerEvent;
 use sheaf_cluster_scheduler::id::{JobId, Millis};
@@ -13,8 +14,9 @@ use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_data_features::table_change::expand_replace_where;
 use sheaf_data_formats::database::scope::ExtractScope;
 use sheaf_data_storage::gc_roots::ROOTS_FILE;
-use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
+use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind, record_format};
 use sheaf_model_score::sql_models::pin_job_models;
+use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_proto::v1;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::task::AbortOnDropHandle;
@@ -126,21 +128,24 @@ pub async fn submit(
     if let Some(duplicate) = find_duplicate(context, &spec, &options.key).await? {
         return Ok(duplicate);
     }
+    let caller_stores = &context.execution.stores;
     let context = &tenancy::enter_namespace(context, &options.namespace).await.map_err(internal_status)?;
     tenancy::check_spending(context).await.map_err(quota_status)?;
     let accepted_at = now();
     // Databases are asked only for their schemas until the job runs.
     let schemas = ExtractScope::temporary(&context.store_root, Some(0));
-    let validated = validate_request(&context.with_execution(context.execution.with_extracts(&schemas)), spec, accepted_at).await;
+    // All steps of validation see one state of the catalog and of each table, which a statement has already read.
+    let stores = context.execution.stores.with_reads_of(caller_stores);
+    let validation = Box::new(context.with_execution(context.execution.with_extracts(&schemas)).with_stores(stores));
+    let validated = validation.execution.stores.meter().scope(Box::pin(validate_request(&validation, spec, accepted_at))).await;
     schemas.remove(&context.execution.stores).await;
     let spec = match validated {
         Ok(spec) => spec,
         Err(error) if error.kind == ExecutionErrorKind::Internal => return Err(internal_status(error)),
         Err(error) => return Ok(SubmitOutcome { errors: validation_errors_to_proto(error), ..SubmitOutcome::default() }),
     };
-    let spec_hash = context.documents.put_record(&spec).await.map_err(internal_status)?;
     let (estimate, queue_slot) = (Some((&spec.estimate).into()), tenancy::reserve_queue_slot(context).await?);
-    let (job, is_new) = enqueue(context, (spec, spec_hash), options, accepted_at, queue_slot).await.map_err(internal_status)?;
+    let (job, is_new) = enqueue(context, spec, options, accepted_at, queue_slot).await.map_err(internal_status)?;
     Ok(SubmitOutcome { job: job.0, is_new, errors: Vec::new(), estimate })
 }
 
@@ -202,10 +207,6 @@ async fn validate_request(
     }
     user_code::check_job_code(context, request.job()).await?;
     Box::pin(pin_job_models(&context.registry, request.job_mut())).await?;
-    // Pinning and validation share one listing of each table.
-    let mut context = Box::new(context.clone());
-    context.execution.stores = context.execution.stores.with_listing_cache();
-    let context = &*context;
     // A job with an existing model is pinned once it has that model's tables.
     if !matches!(&request, JobRequest::Run { job } if job.model.is_some()) {
         Box::pin(pin_table_versions(&context.execution.stores, request.job_mut())).await?;
@@ -234,6 +235,7 @@ async fn validate_request(
         submitted_by: spec.submitted_by,
         accepted_epoch: context.epoch,
         python_device,
+        validation_requests: context.execution.stores.meter().read(),
     })
 }
 
@@ -241,16 +243,19 @@ async fn validate_request(
 /// and whether the job is new.
 async fn enqueue(
     context: &CoordinatorContext,
-    (accepted_spec, spec_hash): (AcceptedJobSpec, String),
+    accepted_spec: AcceptedJobSpec,
     options: SubmitOptions,
     accepted_at: Millis,
     queue_slot: Option<OwnedMutexGuard<()>>,
 ) -> Result<(JobId, bool), ExecutionError> {
     let SubmitOptions { key, namespace, priority, deadline_ms } = options;
     let job = JobId(ulid::Ulid::new().to_string());
+    let document = Bytes::from(record_format::encode(&accepted_spec)?);
+    let spec_hash = hash_bytes(&document);
     let spec = tenancy::create_spec_reference(context, &spec_hash);
     // Protect the specification from garbage collection before the log refers to it.
-    context.write_gc_roots(&job, vec![spec_hash], /* ended */ false).await?;
+    let write_roots = context.write_gc_roots(&job, vec![spec_hash.clone()], /* ended */ false);
+    futures::try_join!(context.documents.put_bytes(&spec_hash, document), write_roots)?;
     let deadline = deadline_ms.map(|ms| accepted_at.plus(Millis(ms)));
     let key = Some(key);
     let new_job = job.clone();

@@ -11,6 +11,7 @@ use sheaf_data_formats::database::scope::ExtractScope;
 use sheaf_data_shards::query::wire::{QueryResultEncoder, split_batch};
 use sheaf_data_shards::query::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, QueryRunner};
 use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::stores::meter::RequestMeter;
 use sheaf_errors::{ErrorCode, ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::Job;
 use sheaf_model_registry::models::ModelRegistry;
@@ -251,6 +252,7 @@ async fn execute_query(
     responses: &QueryStream,
 ) -> Result<QueryEndState, Status> {
     responses.wait_for_slot().await;
+    let context = &*Box::new(context.with_stores(context.execution.stores.with_meter(RequestMeter::default())));
     let start_time = Instant::now();
     let registration = &responses.registration;
     let mut runner = context.queries.with_progress_tracker(&registration.progress);
@@ -263,12 +265,8 @@ async fn execute_query(
         match outcome.map_err(to_query_error)? {
             Some(StatementOutcome::Done(warnings)) => return Ok((None, v1::QueryEnd { warnings, ..v1::QueryEnd::default() })),
             Some(StatementOutcome::Job(job)) => return Ok((None, v1::QueryEnd { job, ..v1::QueryEnd::default() })),
-            Some(StatementOutcome::Rows(batch)) => {
-                let rows = QueryRows {
-                    schema: batch.schema(),
-                    rows: Box::pin(futures::stream::iter([Ok(batch)])),
-                    warnings: Vec::new(),
-                };
+            Some(StatementOutcome::Rows(batch, warnings)) => {
+                let rows = QueryRows { schema: batch.schema(), rows: Box::pin(futures::stream::iter([Ok(batch)])), warnings };
                 return Ok((None, stream_rows(rows, query.max_rows, query.max_bytes, responses).await?));
             }
             Some(StatementOutcome::Query(_) | StatementOutcome::Refused(_)) | None => {}

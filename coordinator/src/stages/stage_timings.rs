@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use sheaf_data_storage::stores::meter::RequestCounts;
 use sheaf_proto::v1;
 
 /// The timings and counters of one stage, or the sum over several stages.
@@ -58,6 +59,9 @@ pub struct WorkerStageTimings {
     /// The size of the accepted blocks and partition results, in bytes.
     #[serde(default)]
     pub bytes_sent: u64,
+    /// The requests to object stores. A job counts them when its stage ends, so they are not journaled.
+    #[serde(skip)]
+    pub store_requests: RequestCounts,
 }
 
 impl WorkerStageTimings {
@@ -125,6 +129,13 @@ impl StageTimings {
         }
     }
 
+    /// Returns the requests that all workers have sent to object stores.
+    pub fn count_store_requests(&self) -> RequestCounts {
+        let mut total = RequestCounts::default();
+        self.workers.values().for_each(|worker| total.add_concurrent(worker.store_requests));
+        total
+    }
+
     /// Records the times reported by a worker.
     ///
     /// Rows count toward the stage's total only in the first step, where each row is seen exactly once.
@@ -135,6 +146,8 @@ impl StageTimings {
         worker_timings.merge_ns += times.merge_ns;
         worker_timings.rows += times.rows;
         worker_timings.bytes_read += times.bytes_read;
+        let requests = RequestCounts { requests: times.store_requests, bytes: times.store_bytes, rounds: times.store_rounds };
+        worker_timings.store_requests.add_later(requests);
         self.peer_bytes += times.peer_bytes;
         self.rows += if is_first_step { times.rows } else { 0 };
     }
@@ -296,7 +309,7 @@ mod tests {
     use super::*;
 
     fn worker_times(compute_ns: u64) -> v1::Spent {
-        v1::Spent { read_ns: 10, compute_ns, merge_ns: 5, rows: 100, bytes_read: 1000, fetch_ns: 3, peer_bytes: 0 }
+        v1::Spent { read_ns: 10, compute_ns, merge_ns: 5, rows: 100, bytes_read: 1000, fetch_ns: 3, ..v1::Spent::default() }
     }
 
     fn at(start: Instant, ns: u64) -> Instant {

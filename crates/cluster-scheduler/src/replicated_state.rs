@@ -261,7 +261,7 @@ pub struct CheckpointRecord {
 pub struct CommitDecision {
     /// Sequence number of the phase.
     pub phase: u32,
-    /// A reference to the stored document that describes the commit.
+    /// A reference to the stored document that describes the commit, or a small inline JSON document.
     pub document: Option<String>,
 }
 
@@ -647,6 +647,13 @@ impl JobRecord {
                 self.state = JobState::Ended(outcome);
                 self.ended = Some(now);
                 self.checkpoints.clear();
+                // Only a job that is resumed reads its inline documents.
+                let phases = self.phases.values_mut().filter_map(|phase| Some(&mut phase.finished.as_mut()?.document));
+                let decision = self.commit_decision.as_mut().and_then(|decision| decision.document.as_mut());
+                phases
+                    .chain(decision)
+                    .filter(|document| document.starts_with('{'))
+                    .for_each(|document| *document = String::new());
                 Ok(())
             }
         }

@@ -33,7 +33,7 @@ use sheaf_sql_operators::expressions::models::with_model_functions;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::scoring::{self, JobQuery, ScoringAdaptation};
 use sheaf_sql_planner::frontend::{self, PlannedQuery, SqlTable};
-use sheaf_sql_planner::open_table::{self, PruningQuery};
+use sheaf_sql_planner::open_table::{self, PruningQuery, QueryResultUse};
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::python::PythonCall;
 
@@ -195,6 +195,7 @@ impl QueryInputs {
             sql_models: &job.sql_models,
             now_ns,
             unpruned_tables: checked_tables(job),
+            result_use: QueryResultUse::AllFiles,
         };
         let mut execution = execution.clone();
         if in_place::is_likely(job, &query) {

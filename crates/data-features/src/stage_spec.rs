@@ -19,7 +19,7 @@ use sheaf_learn_statistics::drift::DriftCounts;
 use sheaf_model_spec::user_code::PythonEnvironment;
 use sheaf_numeric::partial::MergeablePartial as _;
 
-pub use self::paging::StageSpecWriter;
+pub use self::paging::{HeldStageSpec, StageSpecWriter};
 use crate::encoding::EncodingSpec;
 use crate::fitted::blobs::BlobLocations;
 use crate::score::output_rows::OutputRows;

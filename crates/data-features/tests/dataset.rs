@@ -73,7 +73,7 @@ async fn a_large_footer_is_read_once_for_each_version_of_the_file() {
         let dataset = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
         assert!(!dataset.files[0].is_small());
         let expected = reference_rows(&folder, &dataset, "SELECT * FROM t").await;
-        let (stores, mut bytes) = (folder.stores.with_new_byte_counter(), Vec::new());
+        let (stores, mut bytes) = (folder.stores.with_new_counters(), Vec::new());
         for _ in 0..2 {
             assert_eq!(concat(&read_all(&dataset, &stores).await), expected);
             bytes.push(stores.take_bytes_read());

@@ -6,6 +6,7 @@ mod support;
 mod categories;
 mod confinement;
 mod dataset;
+mod delta_transactions;
 mod features;
 mod features_fitted;
 mod features_reference;

@@ -5,6 +5,7 @@
 
 mod byte_column;
 mod chunks;
+mod file_bounds;
 mod footer;
 mod footer_stats;
 mod footer_task;
@@ -47,6 +48,8 @@ use crate::columns::nested;
 use crate::types;
 use byte_column::{ByteColumnReader, is_dictionary_encoding};
 use chunks::{FetchedChunks, locate_rows};
+pub use file_bounds::FileBounds;
+pub(crate) use footer::FOOTER_PREFETCH_BYTES;
 pub use footer_stats::{estimate_decoded_bytes, has_misleading_statistics};
 pub(crate) use footer_task::FooterTask;
 pub(crate) use large_footer::LargeFooterTask;

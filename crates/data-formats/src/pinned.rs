@@ -4,6 +4,8 @@
 //! *pin*, form the first segment of the path. A read-only `ObjectStore` resolves such paths, and either reads that
 //! version or fails. A serialized plan therefore reads the same bytes in every process.
 
+mod read_ahead;
+
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,12 +27,14 @@ use roaring::RoaringTreemap;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::{PinnedFile, PinnedObject};
 use sheaf_data_storage::read_transform::{FileDecoding, ParquetRewrite, from_hex};
+use sheaf_data_storage::stores::metadata_cache::{EncodedFooter, MetadataCache};
 use sheaf_data_storage::stores::{StoreRegistry, bucket_root, canonical_location};
 use url::Position;
 
 use crate::lake::deleted_rows::DeletedRows;
 use crate::lake::parquet_conversion::convert_to_ipc;
 use crate::text;
+pub use read_ahead::{ReadAhead, ReadAheadGuard, ScannedFiles};
 
 /// The prefix of the URL scheme of a store of pinned files.
 const PINNED_SCHEME_PREFIX: &str = "pinned-";
@@ -41,10 +45,21 @@ pub fn is_pinned_scheme(scheme: &str) -> bool {
 }
 
 /// Returns the store of pinned files for a URL from [`store_url`], or `None` if the underlying store is not configured.
-pub fn pinned_store(stores: &StoreRegistry, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
+pub fn pinned_store(stores: &StoreRegistry, url: &url::Url, read_ahead: Option<Arc<ReadAhead>>) -> Option<Arc<dyn ObjectStore>> {
     let root = format!("{}/", url[..Position::BeforePath].strip_prefix(PINNED_SCHEME_PREFIX)?);
     let inner = stores.store_for_url(&url::Url::parse(&root).ok()?)?;
-    Some(Arc::new(PinnedStore { inner, root, bytes_read: stores.byte_counter() }))
+    Some(Arc::new(PinnedStore {
+        inner,
+        root,
+        bytes_read: stores.byte_counter(),
+        footer_cache: stores.footer_cache(),
+        read_ahead,
+    }))
+}
+
+/// Returns whether a store has the pinned files of an object store.
+pub fn is_remote_store(url: &ObjectStoreUrl) -> bool {
+    url.as_str().strip_prefix(PINNED_SCHEME_PREFIX).is_some_and(|root| !root.starts_with("file:"))
 }
 
 /// Returns the URL of the store that serves a pinned file.
@@ -110,6 +125,15 @@ pub fn split_rewrite(path: &Path) -> Option<(Path, ParquetRewrite)> {
     Some((Path::parse(format!("{}/{key}", format_pin(&file))).ok()?, rewrite))
 }
 
+/// Returns the pinned path of a file's stored bytes, without its decoding.
+fn stored_path(path: &Path) -> Path {
+    let without_decoding = path.as_ref().split_once('/').and_then(|(pin, key)| {
+        let (end, _) = pin.match_indices('.').nth(2)?;
+        Path::parse(format!("{}/{key}", &pin[..end])).ok()
+    });
+    without_decoding.unwrap_or_else(|| path.clone())
+}
+
 /// The extension of a request that asks for the bitmap of a file's deleted rows, instead of its content.
 #[derive(Clone)]
 struct DeletedRowsRequest;
@@ -151,6 +175,8 @@ struct PinnedStore {
     root: String,
     /// Counter of the bytes that are read through the store.
     bytes_read: Arc<AtomicU64>,
+    footer_cache: Arc<MetadataCache<EncodedFooter>>,
+    read_ahead: Option<Arc<ReadAhead>>,
 }
 
 impl fmt::Display for PinnedStore {
@@ -161,6 +187,12 @@ impl fmt::Display for PinnedStore {
 
 impl PinnedStore {
     fn open(&self, location: &Path) -> Result<PinnedObject> {
+        let open_next = |path: &Path| Some(self.open_alone(path).ok()?.with_footer_cache(Arc::clone(&self.footer_cache)));
+        let prefetched = self.read_ahead.as_ref().and_then(|read_ahead| read_ahead.advance(location, open_next));
+        Ok(self.open_alone(location)?.with_prefetched(prefetched))
+    }
+
+    fn open_alone(&self, location: &Path) -> Result<PinnedObject> {
         let not_pinned_error = || Error::NotFound {
             path: location.to_string(),
             source: "the path does not start with a pinned file version".into(),

@@ -31,8 +31,11 @@ impl OutputTarget {
 
         // A link among the staged files must not lead the removal out of the output.
         let stores = &stores.narrow_to(std::slice::from_ref(&location), "remove the link from the output".to_owned());
-        remove_earlier_attempts(stores, self, (&join(&location, TEMPORARY), ""), u64::MAX).await?;
-        delta::remove_dead_job(stores, self).await?;
+        let temporary = join(&location, TEMPORARY);
+        futures::try_join!(
+            Box::pin(remove_earlier_attempts(stores, self, (&temporary, ""), u64::MAX)),
+            Box::pin(delta::remove_dead_job(stores, self))
+        )?;
         self.release_lease(stores).await
     }
 

@@ -16,8 +16,10 @@ use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
 
 use crate::lease::LEASES;
 use crate::staged_names::{reveal_files, staged_name};
-use crate::staging::{StagedCommit, StagedFile, remove_earlier_attempts, remove_empty_directories, remove_flag_file};
-use crate::target::{NOTHING_PUBLISHED, OutputTarget, SOLE_ATTEMPT, cannot_overwrite, check_no_table_log, with_outcome};
+use crate::staging::{
+    StagedCommit, StagedFile, list_earlier_attempts, remove_empty_directories, remove_flag_file, remove_staging,
+};
+use crate::target::{NOTHING_PUBLISHED, OutputTarget, cannot_overwrite, check_no_table_log, with_outcome};
 
 /// A table version that is being written.
 #[derive(Debug)]
@@ -102,7 +104,7 @@ pub(super) async fn resume_commit(
 /// Removes the directories of a dead job's attempts that have not begun to commit.
 pub(super) async fn remove_dead_job(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
     let location = target.canonical_location(stores)?;
-    for name in stores.list_subdirectories(&location).await? {
+    for name in stores.find_subdirectories(&location, &format!("{RUN_PREFIX}{}", target.token)).await? {
         let staging = join(&location, &name);
         let flag = join(&staging, UNCOMMITTED);
         // A leader of an older release commits without removing the flag, so the log must agree.
@@ -127,25 +129,35 @@ impl DeltaCommitter {
         Ok(Self { stores: stores.clone(), location, target: target.clone(), attempt, layout: None })
     }
 
+    /// With a read cache in `stores`, the checks and the layout share one listing of the log. The commit lists it again.
     pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget, attempt: u64) -> Result<Self, ExecutionError> {
         check(stores, target).await?;
         let committer = Self::new(stores, target, attempt)?;
-        if is_remote(&committer.location) {
-            // The probe goes into the attempt's directory, because the table has no other place for it.
-            let probe = join(&committer.staging_directory(), "_probe");
-            let result = stores.check_conditional_writes(&probe).await;
-            if let Err(error) = stores.delete_directory(&probe).await {
-                tracing::info!(probe, %error, "the probe of conditional writes is left to VACUUM");
-            }
-            result?;
-        }
-        // The table refers to the files of a run that has committed.
-        if attempt != SOLE_ATTEMPT && find_committed(stores, target).await?.is_none() {
-            remove_earlier_attempts(stores, target, (&committer.location, RUN_PREFIX), attempt).await?;
-        }
         let flag = join(&committer.staging_directory(), UNCOMMITTED);
-        stores.put_atomic(&flag, "These files are not part of the table.\n".into()).await?;
+        let create_flag = async {
+            let content = "These files are not part of the table.\n";
+            stores.put_atomic(&flag, content.into()).await?;
+            let probe = stores.probe_conditional_writes(&flag, content.into()).await;
+            if probe.is_err()
+                && let Err(error) = stores.delete(&flag).await
+            {
+                tracing::info!(flag, %error, "the flag of a run that has not started remains");
+            }
+            Ok(probe?)
+        };
+        futures::try_join!(Box::pin(create_flag), Box::pin(committer.remove_earlier_attempts()))?;
         Ok(committer)
+    }
+
+    async fn remove_earlier_attempts(&self) -> Result<(), ExecutionError> {
+        let earlier = list_earlier_attempts(&self.stores, &self.target, (&self.location, RUN_PREFIX), self.attempt).await?;
+        // The table refers to the files of a run that has committed.
+        if !earlier.is_empty() && find_committed(&self.stores, &self.target).await?.is_none() {
+            for staging in earlier {
+                remove_staging(&self.stores, &staging, &[]).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Gives local files their own names, and withdraws the permission to remove them.
@@ -207,18 +219,23 @@ impl DeltaCommitter {
     /// Commits the files as a new table version and returns the table's location.
     pub(super) async fn commit(mut self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
         self.begin_commit(&files).await.map_err(|error| with_outcome(error, NOTHING_PUBLISHED))?;
-        let files = match self.describe_staged_files(files).await {
-            Ok(files) => files,
-            Err(staging_error) => {
-                self.discard().await;
-                return Err(with_outcome(staging_error, NOTHING_PUBLISHED));
-            }
-        };
+        // The log is listed for the commit while the files are. The commit meets any error of that listing again.
+        let stores = self.stores.without_read_cache().with_read_cache();
+        let files =
+            match futures::join!(Box::pin(self.describe_staged_files(files)), Box::pin(write::is_table(&stores, &self.location)))
+                .0
+            {
+                Ok(files) => files,
+                Err(staging_error) => {
+                    self.discard().await;
+                    return Err(with_outcome(staging_error, NOTHING_PUBLISHED));
+                }
+            };
         let layout = self
             .layout
             .take()
             .ok_or_else(|| ExecutionError::internal("the files of a Delta table were written without a layout"))?;
-        let result = write::commit_files(&self.stores, &self.location, write_options(&self.target), *layout, files).await;
+        let result = write::commit_files(&stores, &self.location, write_options(&self.target), *layout, files).await;
         let Err(error) = result else { return Ok(self.location) };
         // A job error means that the commit was rejected. After any other error, only the log tells the outcome.
         let committed_rows = match error.is_job_error() {

@@ -172,6 +172,7 @@ impl OutputTarget {
 
     /// Like [`OutputCommitter::plan_layout`], without creating anything.
     pub async fn plan_layout(&self, stores: &StoreRegistry, schema: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
+        let stores = &stores.with_read_cache();
         if !self.is_delta_table(stores).await? {
             return Ok(None);
         }
@@ -187,21 +188,48 @@ impl OutputTarget {
     ///
     /// The files of earlier attempts are removed, so none of them may have a commit that can still be completed.
     pub async fn open_attempt(&self, stores: &StoreRegistry, attempt: u64) -> Result<OutputCommitter, ExecutionError> {
-        let protocol = self.commit_protocol(stores).await?;
+        Box::pin(self.open_after(stores, Some(attempt), std::future::ready(Ok(())))).await
+    }
+
+    /// Like [`Self::open_attempt`], or [`Self::open`] without an attempt. Nothing is staged before `record` has succeeded, which
+    /// runs while the output is inspected.
+    pub async fn open_after(
+        &self,
+        stores: &StoreRegistry,
+        attempt: Option<u64>,
+        record: impl Future<Output = Result<(), ExecutionError>>,
+    ) -> Result<OutputCommitter, ExecutionError> {
+        let attempt = attempt.unwrap_or(SOLE_ATTEMPT);
+        stores.check_writable(&self.location).map_err(denied_to_job_error)?;
         let location = self.canonical_location(stores)?;
-        let mut warnings = Vec::new();
-        if !matches!(protocol, CommitProtocol::TextFile(_)) {
-            warnings = Box::pin(cleanup::remove_dead_jobs(stores, &location, &self.token)).await;
-            if let NamedFormat::UnexpectedDirectory(warning) = text_file::infer_format(stores, self).await? {
+        let table_stores = &stores.with_read_cache();
+        let clean = async {
+            let format = text_file::infer_format(stores, self).await?;
+            if matches!(format, NamedFormat::TextFile(_)) {
+                return Ok(Vec::new());
+            }
+            let mut warnings = Box::pin(cleanup::remove_dead_jobs(stores, &location, &self.token)).await;
+            if let NamedFormat::UnexpectedDirectory(warning) = format {
                 warnings.push(warning);
             }
-        }
+            Ok::<_, ExecutionError>(warnings)
+        };
+        let inspect = async {
+            let protocol = self.commit_protocol(table_stores).await?;
+            if matches!(protocol, CommitProtocol::Delta) {
+                // This leaves the listing of the log in the read cache.
+                is_table(table_stores, &location).await?;
+            }
+            Ok::<_, ExecutionError>(protocol)
+        };
+        let (recorded, warnings, protocol) = futures::join!(record, Box::pin(clean), Box::pin(inspect));
+        let ((), warnings, protocol) = (recorded?, warnings?, protocol?);
 
         let is_new_directory = stores.resolve_local_path(&location).is_ok_and(|directory| !directory.exists());
         let protocol = match protocol {
             CommitProtocol::Directory => ProtocolCommitter::Directory(DirectoryCommitter::open(stores, self, attempt).await?),
             CommitProtocol::Objects => ProtocolCommitter::Objects(ObjectCommitter::open(stores, self, attempt).await?),
-            CommitProtocol::Delta => ProtocolCommitter::Delta(DeltaCommitter::open(stores, self, attempt).await?),
+            CommitProtocol::Delta => ProtocolCommitter::Delta(DeltaCommitter::open(table_stores, self, attempt).await?),
             CommitProtocol::TextFile(format) => {
                 ProtocolCommitter::TextFile(TextFileCommitter::open(stores, self, format, attempt).await?)
             }

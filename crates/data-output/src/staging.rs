@@ -140,18 +140,29 @@ pub(crate) async fn remove_earlier_attempts(
     (parent, prefix): (&str, &str),
     attempt: u64,
 ) -> Result<(), ExecutionError> {
-    if attempt == SOLE_ATTEMPT {
-        return Ok(());
-    }
-    for name in stores.list_subdirectories(parent).await? {
-        let staging = join(parent, &name);
-        if name.strip_prefix(prefix).and_then(|name| target.parse_attempt(name)).is_some_and(|earlier| earlier < attempt)
-            && !has_plan(stores, &staging).await?
-        {
+    for staging in list_earlier_attempts(stores, target, (parent, prefix), attempt).await? {
+        if !has_plan(stores, &staging).await? {
             remove_staging(stores, &staging, &[]).await?;
         }
     }
     Ok(())
+}
+
+/// Returns the staging directories that [`remove_earlier_attempts`] considers.
+pub(crate) async fn list_earlier_attempts(
+    stores: &StoreRegistry,
+    target: &OutputTarget,
+    (parent, prefix): (&str, &str),
+    attempt: u64,
+) -> Result<Vec<String>, DataError> {
+    if attempt == SOLE_ATTEMPT {
+        return Ok(Vec::new());
+    }
+    let is_earlier = |name: &&String| {
+        name.strip_prefix(prefix).and_then(|name| target.parse_attempt(name)).is_some_and(|earlier| earlier < attempt)
+    };
+    let names = stores.find_subdirectories(parent, &format!("{prefix}{}", target.token)).await?;
+    Ok(names.iter().filter(is_earlier).map(|name| join(parent, name)).collect())
 }
 
 /// Returns whether the commit of a staging directory has begun.

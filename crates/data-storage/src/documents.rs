@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -15,12 +15,15 @@ use sheaf_numeric::canonical_json::hash_bytes;
 use crate::gc_roots;
 use crate::json_store::JsonStore;
 pub use crate::json_store::join;
-use crate::stores::{CreateOutcome, StoreRegistry};
+use crate::stores::StoreRegistry;
 
 /// Maximum number of documents in the in-memory cache.
 const MAX_CACHED_DOCUMENTS: usize = 512;
 /// Documents that are larger than this are not cached.
 const MAX_CACHED_DOCUMENT_BYTES: usize = 256 << 10;
+
+/// The size up to which a record is kept in place of its hash.
+const MAX_INLINE_BYTES: usize = 16 << 10;
 
 /// A content-addressed document store that caches small documents. Clones share the cache.
 #[derive(Clone)]
@@ -28,6 +31,15 @@ pub struct DocumentStore {
     stores: StoreRegistry,
     base: String,
     cache: Arc<Mutex<BTreeMap<String, Bytes>>>,
+    held: Arc<Mutex<BTreeMap<String, Weak<Bytes>>>>,
+}
+
+/// A document that is not stored. This process can read it by its hash until it is dropped.
+#[derive(Debug)]
+pub struct HeldDocument {
+    /// The content hash.
+    pub hash: String,
+    _content: Arc<Bytes>,
 }
 
 /// Returns the bytes in `range`, clamped to the length of `bytes`.
@@ -39,7 +51,7 @@ pub fn slice_clamped(bytes: &Bytes, range: Range<u64>) -> Bytes {
 impl DocumentStore {
     /// Opens the documents under `base`, which is a directory or a URL prefix.
     pub fn new(stores: StoreRegistry, base: impl Into<String>) -> Self {
-        Self { stores, base: base.into(), cache: Arc::default() }
+        Self { stores, base: base.into(), cache: Arc::default(), held: Arc::default() }
     }
 
     /// Stores a value as JSON and returns its hash.
@@ -60,16 +72,48 @@ impl DocumentStore {
         Ok(hash)
     }
 
-    /// Reads a document of [`Self::put_record`]. Fails if it has a newer format.
-    pub async fn get_record<T: DeserializeOwned>(&self, hash: &str) -> Result<T, ExecutionError> {
-        let bytes = self.get_bytes(hash).await?;
-        record_format::decode(&format!("document {hash}"), &bytes)
+    /// Like [`Self::put_record`], but returns a small record itself, for a caller that stores the result durably.
+    pub async fn put_unless_small<T: Serialize>(&self, record: &T) -> Result<String, ExecutionError> {
+        let text = record_format::encode(record)?;
+        if text.len() <= MAX_INLINE_BYTES && text.starts_with('{') {
+            return Ok(text);
+        }
+        let hash = hash_bytes(text.as_bytes());
+        self.put_bytes(&hash, text.into()).await.map(|()| hash)
+    }
+
+    /// Reads the result of [`Self::put_record`] or [`Self::put_unless_small`]. Fails if it has a newer format.
+    pub async fn get_record<T: DeserializeOwned>(&self, reference: &str) -> Result<T, ExecutionError> {
+        if reference.starts_with('{') {
+            return record_format::decode("a document in the log", reference.as_bytes());
+        }
+        let bytes = self.get_bytes(reference).await?;
+        record_format::decode(&format!("document {reference}"), &bytes)
+    }
+
+    /// Keeps a value as JSON in memory. It is for documents that a later process creates again.
+    pub fn hold<T: Serialize + ?Sized>(&self, value: &T) -> Result<HeldDocument, ExecutionError> {
+        let bytes =
+            serde_json::to_vec(value).map_err(|e| ExecutionError::internal(format!("failed to serialize a document: {e}")))?;
+        let (hash, bytes) = (hash_bytes(&bytes), Bytes::from(bytes));
+        // The cache serves the late requests for a document that has been dropped.
+        self.insert_into_cache(&hash, bytes.clone());
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let content = held.get(&hash).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(bytes));
+        held.retain(|_, content| content.strong_count() > 0);
+        held.insert(hash.clone(), Arc::downgrade(&content));
+        Ok(HeldDocument { hash, _content: content })
+    }
+
+    fn find_in_memory(&self, hash: &str) -> Option<Bytes> {
+        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).get(hash).and_then(Weak::upgrade);
+        held.map(Arc::unwrap_or_clone).or_else(|| self.cache.lock().unwrap_or_else(PoisonError::into_inner).get(hash).cloned())
     }
 
     /// Stores bytes under a hash that the caller computed. The document is complete in the store when this returns.
     pub async fn put_bytes(&self, hash: &str, bytes: Bytes) -> Result<(), ExecutionError> {
         let location = self.location(hash)?;
-        if self.stores.try_create(&location, bytes.clone()).await? != CreateOutcome::Created {
+        if !self.stores.try_create_once(&location, bytes.clone()).await? {
             // The document already exists. Rewrite it, so that its modification time tells the garbage collector that
             // it is in use. A collector that is already running may have checked earlier, so wait for it and restore
             // the document if it was removed.
@@ -85,8 +129,8 @@ impl DocumentStore {
 
     /// Reads a document and verifies its hash.
     pub async fn get_bytes(&self, hash: &str) -> Result<Bytes, ExecutionError> {
-        if let Some(bytes) = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
-            return Ok(bytes.clone());
+        if let Some(bytes) = self.find_in_memory(hash) {
+            return Ok(bytes);
         }
         let location = self.location(hash)?;
         let bytes = self.stores.get(&location).await;
@@ -100,17 +144,17 @@ impl DocumentStore {
 
     /// Returns a byte range of a document and the document's total size. A range cannot be verified against the hash.
     pub async fn get_range(&self, hash: &str, range: Range<u64>) -> Result<(Bytes, u64), ExecutionError> {
-        if let Some(bytes) = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
-            return Ok((slice_clamped(bytes, range), bytes.len() as u64));
+        if let Some(bytes) = self.find_in_memory(hash) {
+            return Ok((slice_clamped(&bytes, range), bytes.len() as u64));
         }
         let location = self.location(hash)?;
         let result = self.stores.get_range(&location, range).await;
         result.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))
     }
 
-    /// Returns whether a document is in the in-memory cache.
+    /// Returns whether a document is in memory.
     pub fn is_cached(&self, hash: &str) -> bool {
-        self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).contains_key(hash)
+        self.find_in_memory(hash).is_some()
     }
 
     /// Returns whether a document exists, without reading it.
@@ -143,7 +187,7 @@ impl DocumentStore {
         if bytes.len() > MAX_CACHED_DOCUMENT_BYTES {
             return;
         }
-        let mut cache = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.len() >= MAX_CACHED_DOCUMENTS {
             cache.clear();
         }

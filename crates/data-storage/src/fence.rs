@@ -71,6 +71,10 @@ impl ObjectStore for FencedStore {
         self.inner.list(prefix)
     }
 
+    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.inner.list_with_offset(prefix, offset)
+    }
+
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         self.inner.list_with_delimiter(prefix).await
     }
@@ -140,7 +144,7 @@ mod tests {
         let at = |name: &str| root.join(name).to_str().unwrap().to_owned();
         let fence = Arc::new(TestFence::default());
         let stores = StoreRegistry::new(StoreOptions { local_roots: vec![root.clone()], ..StoreOptions::default() }).unwrap();
-        let stores = stores.with_write_fence(fence.clone()).with_new_byte_counter();
+        let stores = stores.with_write_fence(fence.clone()).with_new_counters();
         stores.put_atomic(&at("a"), Bytes::from_static(b"first")).await.unwrap();
         std::fs::create_dir(root.join("interrupted")).unwrap();
         std::fs::write(root.join("interrupted/b#1"), "staged").unwrap();

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::{BoxFuture, Shared};
 use futures::stream::{self, BoxStream};
 use object_store::path::Path;
 use object_store::{
@@ -38,6 +39,9 @@ use crate::stores::{StoreRegistry, canonical_location, is_remote};
 
 /// The number of files that are opened concurrently.
 pub const MAX_CONCURRENT_OPENS: usize = 16;
+
+/// The number of concurrent requests for little data, such as a footer or the version of a file.
+pub const MAX_CONCURRENT_LOOKUPS: usize = 64;
 
 /// The size of one read when a large range is streamed.
 pub const READ_CHUNK_BYTES: u64 = 4 << 20;
@@ -145,6 +149,7 @@ impl PinnedFile {
             input_cache: None,
             content: Arc::default(),
             checksums: Arc::default(),
+            prefetched: None,
         }
     }
 }
@@ -182,6 +187,9 @@ fn read_without_blocking(_: &GetResult) -> Option<Bytes> {
     None
 }
 
+/// The parts of a file that are being fetched before they are read. It is `None` if that has failed.
+pub type PrefetchedParts = Shared<BoxFuture<'static, Option<Arc<EncodedFooter>>>>;
+
 /// An open pinned file.
 #[derive(Debug, Clone)]
 pub struct PinnedObject {
@@ -198,6 +206,7 @@ pub struct PinnedObject {
     content: Arc<OnceCell<Bytes>>,
     /// The block checksums of a file that has them, once they have been read.
     checksums: Arc<OnceCell<BlockChecksums>>,
+    prefetched: Option<PrefetchedParts>,
 }
 
 impl PinnedObject {
@@ -209,6 +218,18 @@ impl PinnedObject {
     /// Returns the cache for the file's Parquet footer, if the file was opened with one.
     pub fn footer_cache(&self) -> Option<&MetadataCache<EncodedFooter>> {
         self.footer_cache.as_deref()
+    }
+
+    /// Returns the object with a cache for its Parquet footer.
+    #[must_use]
+    pub fn with_footer_cache(self, cache: Arc<MetadataCache<EncodedFooter>>) -> Self {
+        Self { footer_cache: Some(cache), ..self }
+    }
+
+    /// Returns the object with parts that need no request.
+    #[must_use]
+    pub fn with_prefetched(self, prefetched: Option<PrefetchedParts>) -> Self {
+        Self { prefetched, ..self }
     }
 
     /// Returns the object store that holds the file.
@@ -393,6 +414,11 @@ impl PinnedObject {
     async fn fetch(&self, range: Range<u64>) -> Result<Bytes, DataError> {
         if range.is_empty() {
             return Ok(Bytes::new());
+        }
+        if let Some(parts) = self.prefetched.clone()
+            && let Some(bytes) = parts.await.and_then(|parts| parts.find(&range))
+        {
+            return Ok(bytes);
         }
         let expected_length = range.end - range.start;
         let options = GetOptions { range: Some(GetRange::Bounded(range)), ..self.preconditions() };

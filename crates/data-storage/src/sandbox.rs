@@ -55,6 +55,28 @@ impl SandboxedStore {
         Self { inner, roots: AllowedRoots::Prefixes(prefixes.into()) }
     }
 
+    fn list_after(&self, prefix: Option<&Path>, offset: Option<Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let prefix = prefix.cloned().unwrap_or_default();
+        if let Err(e) = self.check_allowed(&prefix) {
+            return futures::stream::once(async { Err(e) }).boxed();
+        }
+        let AllowedRoots::Directories(directories) = &self.roots else {
+            return offset
+                .map_or_else(|| self.inner.list(Some(&prefix)), |offset| self.inner.list_with_offset(Some(&prefix), &offset));
+        };
+        let (directories, inner) = (Arc::clone(directories), Arc::clone(&self.inner));
+        let files = async move {
+            let mut listing = tokio::task::spawn_blocking(move || walk_directory(&directories, &prefix)).await??;
+            listing.files.retain(|file| Some(file) > offset.as_ref());
+            match listing.escaping_links.first() {
+                None => Ok(futures::stream::iter(listing.files.into_iter().map(Ok::<_, Error>))),
+                Some((link, _)) => Err(symlink_escape_error(&local_path(link)?)),
+            }
+        };
+        let metas = futures::stream::once(files).try_flatten();
+        metas.try_filter_map(move |path| head_if_exists(Arc::clone(&inner), path)).boxed()
+    }
+
     /// Returns a permission error if the location is outside the allowed roots.
     fn check_allowed(&self, location: &Path) -> Result<()> {
         let allowed = match &self.roots {
@@ -306,21 +328,11 @@ impl ObjectStore for SandboxedStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let prefix = prefix.cloned().unwrap_or_default();
-        if let Err(e) = self.check_allowed(&prefix) {
-            return futures::stream::once(async { Err(e) }).boxed();
-        }
-        let AllowedRoots::Directories(directories) = &self.roots else { return self.inner.list(Some(&prefix)) };
-        let (directories, inner) = (Arc::clone(directories), Arc::clone(&self.inner));
-        let files = async move {
-            let listing = tokio::task::spawn_blocking(move || walk_directory(&directories, &prefix)).await??;
-            match listing.escaping_links.first() {
-                None => Ok(futures::stream::iter(listing.files.into_iter().map(Ok::<_, Error>))),
-                Some((link, _)) => Err(symlink_escape_error(&local_path(link)?)),
-            }
-        };
-        let metas = futures::stream::once(files).try_flatten();
-        metas.try_filter_map(move |path| head_if_exists(Arc::clone(&inner), path)).boxed()
+        self.list_after(prefix, None)
+    }
+
+    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.list_after(prefix, Some(offset.clone()))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {

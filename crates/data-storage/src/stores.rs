@@ -12,13 +12,17 @@ mod azure;
 mod backends;
 mod checksummed;
 mod connection_access;
+mod deletion;
 mod federation;
 mod gcs;
 mod idle_timeout;
+mod listing;
 mod location;
 pub mod metadata_cache;
+pub mod meter;
 mod narrowing;
 mod object_entries;
+mod read_cache;
 mod retry;
 mod s3;
 mod s3_copy;
@@ -28,7 +32,7 @@ mod uploads;
 mod web;
 
 use std::any::Any;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Component, Path as FsPath, PathBuf};
 use std::sync::Arc;
@@ -36,12 +40,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt};
+use futures::TryStreamExt;
 use object_store::path::Path;
-use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
+use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::Mutex;
 use url::Position;
 
 use crate::connections::ConnectionConfig;
@@ -49,17 +52,16 @@ use crate::error::DataError;
 use crate::fence::{FencedStore, WriteFence};
 use crate::sandbox::{self, SandboxedStore};
 pub use backends::StoreSettings;
+pub use listing::TableFileListing;
 pub use location::{bucket_root, canonical_location, is_remote};
 use metadata_cache::{EncodedFooter, InputCache, MetadataCache};
+use meter::{MeteredStore, RequestMeter};
 pub use object_entries::{ObjectEntry, ObjectVersion};
 use retry::RepeatFlag;
 pub use retry::{DEADLINE_VARIABLE, DEFAULT_DEADLINE};
 pub use s3::open_signed_bucket;
 pub use spliced::{MIN_PART_BYTES, SplicedRanges, StoredRange};
 pub use uploads::StagedUpload;
-
-/// The number of deletions that are in flight at the same time.
-const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The initial backoff after a conditional write conflicts with another writer. It doubles until it exceeds
 /// [`MAX_CONFLICT_BACKOFF`].
@@ -76,25 +78,12 @@ const INPUT_CACHE_BYTES: usize = 64 << 20;
 
 /// The outcome of a conditional write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CreateOutcome {
+enum CreateOutcome {
     Created,
     /// Another writer has created the object.
     Existed,
     /// The object exists, perhaps through an earlier attempt of this write whose reply was lost.
     Uncertain,
-}
-
-/// The result of listing a directory.
-#[derive(Debug, Clone, Default)]
-pub struct TableFileListing {
-    /// The local directories whose names begin with a dot, each with a final slash. Their files are not listed.
-    pub hidden_directories: Vec<String>,
-    /// The canonical locations of the files, in byte order.
-    pub files: Vec<String>,
-    /// Symlinks that point outside the allowed directories, each with whether it points to a directory.
-    pub escaping_links: Vec<(String, bool)>,
-    /// The metadata of the files by location. It is empty for a local directory.
-    pub objects: HashMap<String, ObjectMeta>,
 }
 
 /// The locations that a process may read and write.
@@ -154,8 +143,10 @@ pub struct StoreRegistry {
     write_fence: Option<Arc<dyn WriteFence>>,
     /// Whether files that are opened through this handle use the input cache.
     caches_input: bool,
-    /// The listings of tables' directories, if this handle and its clones keep them.
-    listings: Option<Arc<Mutex<HashMap<String, TableFileListing>>>>,
+    /// The results of earlier reads, if this handle and its clones keep them.
+    reads: Option<Arc<read_cache::ReadCache>>,
+    /// The counter of the requests that are sent through this handle and its clones.
+    meter: Option<RequestMeter>,
     connections: Arc<[ConnectionConfig]>,
     /// The names of the connections that this handle may use, unless it may use all.
     allowed_connections: Option<Arc<[String]>>,
@@ -232,7 +223,8 @@ impl StoreRegistry {
             bytes_read: Arc::default(),
             write_fence: None,
             caches_input: false,
-            listings: None,
+            reads: None,
+            meter: None,
             connections: options.connections.into(),
             allowed_connections: None,
         })
@@ -245,13 +237,6 @@ impl StoreRegistry {
         Self { caches_input: true, ..self.clone() }
     }
 
-    /// Returns a handle that lists the directory of each table only once, and so never sees later files. It is for planning
-    /// one job or query.
-    #[must_use]
-    pub fn with_listing_cache(&self) -> Self {
-        Self { listings: Some(self.listings.clone().unwrap_or_default()), ..self.clone() }
-    }
-
     /// Returns whether this handle comes from [`Self::with_input_caching`].
     pub fn caches_input(&self) -> bool {
         self.caches_input
@@ -262,9 +247,20 @@ impl StoreRegistry {
         &self.inner.input_cache
     }
 
-    /// Returns a handle to the same stores with its own counter of bytes read.
-    pub fn with_new_byte_counter(&self) -> Self {
-        Self { bytes_read: Arc::default(), ..self.clone() }
+    /// Returns a handle to the same stores with its own counters of requests and of bytes read.
+    pub fn with_new_counters(&self) -> Self {
+        Self { bytes_read: Arc::default(), meter: Some(RequestMeter::default()), ..self.clone() }
+    }
+
+    /// Returns a handle whose requests count for a meter.
+    #[must_use]
+    pub fn with_meter(&self, meter: RequestMeter) -> Self {
+        Self { meter: Some(meter), ..self.clone() }
+    }
+
+    /// Returns the meter for which this handle's requests count.
+    pub fn meter(&self) -> RequestMeter {
+        self.meter.clone().unwrap_or_else(RequestMeter::current)
     }
 
     /// Returns these stores with a fence that is checked before every put, multipart completion, copy, rename and
@@ -285,6 +281,14 @@ impl StoreRegistry {
         match &self.write_fence {
             Some(fence) => Arc::new(FencedStore { inner: Arc::clone(store), fence: Arc::clone(fence) }),
             None => Arc::clone(store),
+        }
+    }
+
+    /// Returns a remote store behind the write fence and the meter, if there are any.
+    fn wrap_remote(&self, store: &Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+        match &self.meter {
+            Some(meter) => Arc::new(MeteredStore { inner: self.apply_fence(store), meter: meter.clone() }),
+            None => self.apply_fence(store),
         }
     }
 
@@ -357,7 +361,7 @@ impl StoreRegistry {
         let remote = location::parse(location).map_err(|reason| DataError::denied(location, reason))?;
         let candidate_bucket = self.inner.remotes.get(&remote.root);
         match candidate_bucket.filter(|bucket| bucket.prefixes.iter().any(|prefix| remote.path.prefix_matches(prefix))) {
-            Some(bucket) => Ok((self.apply_fence(&bucket.store), remote.path)),
+            Some(bucket) => Ok((self.wrap_remote(&bucket.store), remote.path)),
             None => {
                 let reason = "no configured object store prefix covers this bucket and path";
                 Err(DataError::not_allowed(location, reason, &self.inner.remedy))
@@ -389,7 +393,7 @@ impl StoreRegistry {
     pub fn store_for_url(&self, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
         match url.scheme() {
             "file" => Some(self.apply_fence(&self.inner.local)),
-            _ => self.inner.remotes.get(&url[..Position::BeforePath]).map(|bucket| self.apply_fence(&bucket.store)),
+            _ => self.inner.remotes.get(&url[..Position::BeforePath]).map(|bucket| self.wrap_remote(&bucket.store)),
         }
     }
 
@@ -432,8 +436,19 @@ impl StoreRegistry {
         }
     }
 
+    /// Atomically creates an object unless it exists or another writer is creating it. Returns whether it was created for
+    /// certain.
+    pub(crate) async fn try_create_once(&self, location: &str, bytes: Bytes) -> Result<bool, DataError> {
+        let (store, path) = self.resolve(location)?;
+        match store.put_opts(&path, bytes.into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(false),
+            Err(error) => Err(DataError::store("write", location, error)),
+        }
+    }
+
     /// Atomically creates an object unless it exists.
-    pub(crate) async fn try_create(&self, location: &str, bytes: Bytes) -> Result<CreateOutcome, DataError> {
+    async fn try_create(&self, location: &str, bytes: Bytes) -> Result<CreateOutcome, DataError> {
         let (store, path) = self.resolve(location)?;
         let was_repeated = RepeatFlag::default();
         let mut options = PutOptions::from(PutMode::Create);
@@ -461,16 +476,34 @@ impl StoreRegistry {
     pub async fn check_conditional_writes(&self, directory: &str) -> Result<(), DataError> {
         let probe = format!("{}/created-once", directory.trim_end_matches('/'));
         let contents = Bytes::from_static(b"Whoever creates this object again is refused.\n");
-        // A store with conditional writes never reports that it created the same object twice.
-        if is_remote(directory)
-            && self.try_create(&probe, contents.clone()).await? != CreateOutcome::Existed
-            && self.try_create(&probe, contents).await? == CreateOutcome::Created
-        {
+        if is_remote(directory) && self.try_create(&probe, contents.clone()).await? == CreateOutcome::Existed {
+            self.remember_conditional_writes(directory);
+            return Ok(());
+        }
+        self.probe_conditional_writes(&probe, contents).await
+    }
+
+    /// Like [`Self::check_conditional_writes`], with an object that the caller has written with these contents. A bucket
+    /// that has passed is not probed again.
+    pub async fn probe_conditional_writes(&self, existing: &str, contents: Bytes) -> Result<(), DataError> {
+        if self.find_bucket(existing).is_none_or(|bucket| bucket.client.has_conditional_writes.load(Ordering::Relaxed)) {
+            return Ok(());
+        }
+        if self.try_create_once(existing, contents).await? {
             let message = "this object store does not support conditional writes (it ignores If-None-Match), so two writers \
                  could commit the same version of a model or a Delta table; use a store that supports them, or upgrade its server";
-            return Err(option_error(directory, message));
+            return Err(option_error(existing.rsplit_once('/').map_or(existing, |(directory, _)| directory), message));
         }
+        self.remember_conditional_writes(existing);
         Ok(())
+    }
+
+    fn remember_conditional_writes(&self, location: &str) {
+        self.find_bucket(location).inspect(|bucket| bucket.client.has_conditional_writes.store(true, Ordering::Relaxed));
+    }
+
+    fn find_bucket(&self, location: &str) -> Option<&RemoteBucket> {
+        self.inner.remotes.get(&bucket_root(location)?)
     }
 
     /// Atomically writes an object, replacing any existing one.
@@ -498,119 +531,6 @@ impl StoreRegistry {
         }
         temp_file.flush().await.map_err(local_error)?;
         tokio::fs::rename(&temp_path, file).await.map_err(local_error)
-    }
-
-    /// Returns the canonical locations of all objects under a directory, in byte order. A missing directory is empty.
-    pub async fn list(&self, directory: &str) -> Result<Vec<String>, DataError> {
-        Ok(self.list_objects(directory).await?.into_iter().map(|(location, _)| location).collect())
-    }
-
-    /// Returns the locations of [`StoreRegistry::list`] with their metadata.
-    async fn list_objects(&self, directory: &str) -> Result<Vec<(String, ObjectMeta)>, DataError> {
-        let (store, path) = self.resolve(directory)?;
-        let metas: Vec<_> = store.list(Some(&path)).try_collect().await.map_err(|e| DataError::store("list", directory, e))?;
-        let mut objects: Vec<_> = metas.into_iter().map(|meta| (canonical_location(directory, &meta.location), meta)).collect();
-        objects.sort_by(|(a, a_meta), (b, b_meta)| (a, a_meta.size).cmp(&(b, b_meta.size)));
-        // Hadoop writes an empty object as a directory marker. An empty object is certainly a marker if other objects
-        // are listed below it, or if it is the listed directory itself.
-        let is_directory = |index: usize| {
-            let (name, meta) = &objects[index];
-            let child_prefix = format!("{name}/");
-            meta.size == 0
-                && (objects[index + 1..]
-                    .iter()
-                    .take_while(|(other, _)| other.starts_with(name.as_str()))
-                    .any(|(other, _)| other.starts_with(&child_prefix))
-                    || name == directory.trim_end_matches('/'))
-        };
-        let directory_flags: Vec<bool> = (0..objects.len()).map(is_directory).collect();
-        let mut files = Vec::new();
-        for ((name, meta), is_directory) in objects.into_iter().zip(directory_flags) {
-            // The key of a marker ends with a slash, which the listing strips, so a HEAD request for the listed name
-            // finds nothing. Files such as `_SUCCESS` are also empty, but occur in every directory and are not worth a
-            // request.
-            let may_be_marker = !is_directory
-                && meta.size == 0
-                && is_remote(&name)
-                && !name.rsplit('/').next().is_some_and(|n| n.starts_with('_'));
-            let is_marker = is_directory || may_be_marker && self.size(&name).await?.is_none();
-            files.extend((!is_marker).then_some((name, meta)));
-        }
-        Ok(files)
-    }
-
-    /// Lists the files of a table's directory. The caller decides whether symlinks that point outside the allowed
-    /// directories matter.
-    pub async fn list_table_files(&self, directory: &str) -> Result<TableFileListing, DataError> {
-        let Some(listings) = &self.listings else { return self.list_current_files(directory).await };
-        // A narrowed handle shares the cache.
-        self.resolve(directory)?;
-        let mut listings = listings.lock().await;
-        if !listings.contains_key(directory) {
-            let listing = self.list_current_files(directory).await?;
-            listings.insert(directory.to_owned(), listing);
-        }
-        Ok(listings[directory].clone())
-    }
-
-    async fn list_current_files(&self, directory: &str) -> Result<TableFileListing, DataError> {
-        let Some(listing) = self.walk_local(directory).await? else {
-            let objects = self.list_objects(directory).await?;
-            let files = objects.iter().map(|(location, _)| location.clone()).collect();
-            return Ok(TableFileListing { files, objects: objects.into_iter().collect(), ..TableFileListing::default() });
-        };
-        let mut files: Vec<_> = listing.files.iter().map(|file| canonical_location(directory, file)).collect();
-        files.sort();
-        let escaping_links =
-            listing.escaping_links.iter().map(|(link, is_directory)| (canonical_location(directory, link), *is_directory));
-        let hidden_directories =
-            listing.hidden_directories.iter().map(|path| canonical_location(directory, path) + "/").collect();
-        Ok(TableFileListing { hidden_directories, files, escaping_links: escaping_links.collect(), objects: HashMap::new() })
-    }
-
-    /// Lists a local directory recursively. Returns `None` for a remote location.
-    async fn walk_local(&self, directory: &str) -> Result<Option<sandbox::DirectoryListing>, DataError> {
-        let (_, path) = self.resolve(directory)?;
-        if is_remote(directory) {
-            return Ok(None);
-        }
-        let roots = self.inner.roots.clone();
-        let join_result = tokio::task::spawn_blocking(move || sandbox::walk_directory(&roots, &path)).await;
-        let listing = join_result.map_err(|e| DataError::internal("listing", e))?;
-        listing.map(Some).map_err(|e| DataError::store("list", directory, e))
-    }
-
-    /// Deletes an object. A missing object is not an error.
-    pub async fn delete(&self, location: &str) -> Result<(), DataError> {
-        let (store, path) = self.resolve(location)?;
-        match store.delete(&path).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(e) => Err(DataError::store("delete", location, e)),
-        }
-    }
-
-    /// Deletes all objects under a directory, and the staging files of interrupted writes. Returns the number of
-    /// objects. There must be no concurrent writers.
-    pub async fn delete_directory(&self, directory: &str) -> Result<usize, DataError> {
-        for file in self.walk_local(directory).await?.into_iter().flat_map(|listing| listing.staging_files) {
-            self.check_write_fence(directory).await?;
-            match tokio::fs::remove_file(&file).await {
-                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                    let source = object_store::Error::Generic { store: "LocalFileSystem", source: Box::new(e) };
-                    return Err(DataError::store("delete", &file.display().to_string(), source));
-                }
-                _ => {}
-            }
-        }
-        let locations = self.list(directory).await?;
-        let count = locations.len();
-        self.delete_all(locations).await.map(|()| count)
-    }
-
-    /// Deletes objects in any order.
-    pub async fn delete_all(&self, locations: Vec<String>) -> Result<(), DataError> {
-        let delete = |location: String| async move { self.delete(&location).await };
-        futures::stream::iter(locations).map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete).await
     }
 }
 

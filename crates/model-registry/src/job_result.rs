@@ -44,7 +44,7 @@ pub use self::model::{
     FeatureRanking, ModelIdentity, PromotionResult, RankingCriterion, RecipeStep, TrainingRecipe, TrainingSummary,
 };
 pub use self::nullable::NullableField;
-pub use self::timing::{PhaseDuration, PhaseTiming, QueryStageMetrics, StepTiming, WorkerSkew, WorkerTiming};
+pub use self::timing::{PhaseDuration, PhaseTiming, QueryStageMetrics, StepTiming, StoreRequests, WorkerSkew, WorkerTiming};
 pub use self::tuning::{CrossValidation, EnsembleResult, EnsembleWeight, FoldMetric, TrialResult, TrialState, TuningSummary};
 use crate::observation::MonitoringObservation;
 
@@ -202,6 +202,10 @@ result_structs! {
         /// The stages of the SQL queries that ran since the job last started or resumed.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub query_stages: Vec<QueryStageMetrics>,
+        /// The requests to object stores, from the job's validation to its result. After a restart, they are those of the last
+        /// attempt.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub store_requests: Option<StoreRequests>,
         /// The rows that the job read from databases.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub extracts: Vec<DatabaseExtract>,

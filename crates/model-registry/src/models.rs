@@ -13,13 +13,18 @@ mod paging;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::versioned::read_listed;
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use sheaf_data_formats::read_options::{self, TableReadOptions};
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::pin::MAX_CONCURRENT_OPENS;
+use sheaf_data_storage::stores::ObjectEntry;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExecutionError, ExitReason};
 use sheaf_job_spec::Job;
@@ -244,13 +249,15 @@ impl ModelRegistry {
     /// exists, it keeps its version and becomes the latest again.
     pub async fn publish(&self, name: &str, record: ModelRecord) -> Result<ModelRecord, RegistryError> {
         let claim_file = format!("jobs/{}/published.json", record.job_id);
-        let earlier_claim: Option<VersionClaim> = self.store.read(&claim_file).await?;
+        let directory = format!("models/{name}");
+        let (earlier_claim, files) =
+            futures::try_join!(self.store.read::<VersionClaim>(&claim_file), self.store.list(&directory))?;
         let mut version = match earlier_claim.filter(|claim| claim.name == name) {
             Some(claim) => claim.version,
             None => {
-                let versions = self.versions(name).await?;
-                let highest_version = versions.last().copied().unwrap_or(0);
-                if let Some(equivalent) = self.find_equivalent(name, &versions, &record).await {
+                let versions = sort_versions(files);
+                let highest_version = versions.last().map_or(0, |(version, _)| *version);
+                if let Some(equivalent) = self.find_equivalent(name, versions, &record).await {
                     self.set_latest(name, highest_version, equivalent.version.unwrap_or(highest_version), &record.job_id).await?;
                     return Ok(equivalent);
                 }
@@ -276,9 +283,10 @@ impl ModelRegistry {
     }
 
     /// Returns the newest of `versions` that is equivalent to `record`.
-    async fn find_equivalent(&self, name: &str, versions: &[u32], record: &ModelRecord) -> Option<ModelRecord> {
-        for version in versions.iter().rev() {
-            match ModelRecord::read(&self.store, &version_file(name, *version)).await {
+    async fn find_equivalent(&self, name: &str, versions: Vec<(u32, ObjectEntry)>, record: &ModelRecord) -> Option<ModelRecord> {
+        let mut records = self.read_versions(format!("models/{name}"), versions.into_iter().rev().collect());
+        while let Some((version, existing)) = records.next().await {
+            match existing {
                 Ok(Some(existing)) if existing.is_equivalent_to(record) => return Some(existing),
                 Ok(_) => {}
                 Err(error) => {
@@ -287,6 +295,19 @@ impl ModelRegistry {
             }
         }
         None
+    }
+
+    /// Reads listed versions concurrently, and returns them in the given order.
+    fn read_versions(
+        &self,
+        directory: String,
+        versions: Vec<(u32, ObjectEntry)>,
+    ) -> BoxStream<'_, (u32, Result<Option<ModelRecord>, ExecutionError>)> {
+        let read = move |(version, file): (u32, ObjectEntry)| {
+            let directory = directory.clone();
+            async move { (version, read_listed(&self.store, &directory, &file).await) }
+        };
+        futures::stream::iter(versions).map(read).buffered(MAX_CONCURRENT_OPENS).boxed()
     }
 
     /// Stores an exported model in the directory of `name`, before any record refers to it.
@@ -310,6 +331,17 @@ impl ModelRegistry {
         Ok(self.store.list_numbers(&format!("models/{name}"), "").await?)
     }
 
+    /// Returns the records of a model's versions in ascending order.
+    pub async fn list_versions(&self, name: &str) -> Result<Vec<(u32, ModelRecord)>, RegistryError> {
+        let directory = format!("models/{name}");
+        let versions = sort_versions(self.store.list(&directory).await?);
+        let (mut reads, mut records) = (self.read_versions(directory, versions), Vec::new());
+        while let Some((version, record)) = reads.next().await {
+            records.extend(record?.map(|record| (version, record)));
+        }
+        Ok(records)
+    }
+
     /// Returns the names of all models.
     pub async fn names(&self) -> Result<Vec<String>, RegistryError> {
         let files = self.store.list("models").await?;
@@ -319,11 +351,13 @@ impl ModelRegistry {
 
     /// Returns every version of every model, sorted by name and then by version.
     pub async fn list(&self) -> Result<Vec<ModelRecord>, RegistryError> {
-        let mut records = Vec::new();
-        for name in self.names().await? {
-            for version in self.versions(&name).await? {
-                records.extend(ModelRecord::read(&self.store, &version_file(&name, version)).await?);
-            }
+        let mut versions = sort_versions(self.store.list("models").await?);
+        versions.retain(|(_, file)| file.name.matches('/').count() == 1);
+        let model = |file: &ObjectEntry| file.name.split_once('/').map(|(name, _)| name.to_owned());
+        versions.sort_by_cached_key(|(version, file)| (model(file), *version));
+        let (mut reads, mut records) = (self.read_versions("models".to_owned(), versions), Vec::new());
+        while let Some((_, record)) = reads.next().await {
+            records.extend(record?);
         }
         Ok(records)
     }
@@ -383,6 +417,14 @@ pub fn model_name(reference: &str) -> &str {
 /// Returns the name of a model version's file, relative to the store.
 pub fn version_file(name: &str, version: u32) -> String {
     format!("models/{name}/{version:06}.json")
+}
+
+/// Returns the files of a listing that are versions, in ascending order.
+fn sort_versions(files: Vec<ObjectEntry>) -> Vec<(u32, ObjectEntry)> {
+    let parse = |file: ObjectEntry| Some((file.name.rsplit('/').next()?.strip_suffix(".json")?.parse().ok()?, file));
+    let mut versions: Vec<(u32, ObjectEntry)> = files.into_iter().filter_map(parse).collect();
+    versions.sort();
+    versions
 }
 
 fn describe_versions(versions: &[u32]) -> String {

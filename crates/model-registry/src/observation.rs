@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::stores::{ObjectEntry, is_remote};
 use sheaf_errors::ExecutionError;
 use sheaf_learn_statistics::drift::find_drift_metric;
 
@@ -18,6 +19,8 @@ use crate::versioned::{VersionedRecord, read_versioned};
 
 /// The directory of the observations, relative to the store.
 pub const OBSERVATIONS_DIR: &str = "monitor";
+/// The directory in an object store that has a file for each model, which every new observation rewrites.
+const UPDATES_DIR: &str = "monitor-updates";
 /// The subject of the metrics that are computed over all labeled rows.
 pub const LABELED_SUBJECT: &str = "(labelled)";
 /// Number of recent observations that are searched for a duplicate, and for the previous observation of the same model
@@ -128,12 +131,23 @@ impl MonitoringObservation {
 pub struct ObservationLog<'a> {
     store: &'a JsonStore,
     directory: String,
+    update_file: String,
+}
+
+/// Returns the name of each model that has observations, with a file that changes when one is added. There is no such file in
+/// a local store, or if only older releases have added observations.
+pub async fn list_observed_models(store: &JsonStore) -> Result<Vec<(String, Option<ObjectEntry>)>, ExecutionError> {
+    let mut updates: BTreeMap<String, ObjectEntry> =
+        store.list(UPDATES_DIR).await?.into_iter().map(|file| (file.name.clone(), file)).collect();
+    let mut names = store.stores.list_subdirectories(&store.location(OBSERVATIONS_DIR)).await?;
+    names.sort();
+    Ok(names.into_iter().map(|name| (name.clone(), updates.remove(&name))).collect())
 }
 
 impl<'a> ObservationLog<'a> {
     /// Opens the log of the model called `name`.
     pub fn for_model(store: &'a JsonStore, name: &str) -> Self {
-        Self { store, directory: format!("{OBSERVATIONS_DIR}/{name}") }
+        Self { store, directory: format!("{OBSERVATIONS_DIR}/{name}"), update_file: format!("{UPDATES_DIR}/{name}") }
     }
 
     /// Appends an observation, unless a recent one has the same ID, and returns it as stored.
@@ -155,6 +169,9 @@ impl<'a> ObservationLog<'a> {
             );
             if self.store.create(&self.observation_file(last + 1), &VersionedRecord::new(&observation)).await? {
                 self.store.write(&self.hint_file(), &(last + 1)).await?;
+                if is_remote(&self.store.base) {
+                    self.store.write(&self.update_file, &(last + 1)).await?;
+                }
                 return Ok(observation);
             }
         }

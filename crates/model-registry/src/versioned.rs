@@ -4,8 +4,10 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sheaf_data_storage::json_store::JsonStore;
+use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::json_store::{JsonStore, join};
 use sheaf_data_storage::record_checksum;
+use sheaf_data_storage::stores::ObjectEntry;
 use sheaf_errors::ExecutionError;
 use sheaf_errors::record_format::{self, RECORD_FORMAT_VERSION};
 
@@ -34,16 +36,32 @@ impl<T> VersionedRecord<T> {
 /// Returns an error if the store fails, the file is corrupt, or it has a newer format than this release reads.
 pub async fn read_versioned<T: DeserializeOwned>(store: &JsonStore, name: &str) -> Result<Option<T>, ExecutionError> {
     let Some(bytes) = store.read_bytes(name).await? else { return Ok(None) };
-    let location = store.location(name);
-    if !record_checksum::is_intact(&bytes) {
+    decode_versioned(&store.location(name), &bytes).map(Some)
+}
+
+/// Like [`read_versioned`], for a file of a directory's listing. A version that this process has read takes no request.
+pub async fn read_listed<T: DeserializeOwned>(
+    store: &JsonStore,
+    directory: &str,
+    file: &ObjectEntry,
+) -> Result<Option<T>, ExecutionError> {
+    let directory = store.location(directory);
+    match store.stores.get_listed(&directory, file).await {
+        Err(DataError::NotFound { .. }) => Ok(None),
+        bytes => decode_versioned(&join(&directory, &file.name), &bytes?).map(Some),
+    }
+}
+
+fn decode_versioned<T: DeserializeOwned>(location: &str, bytes: &[u8]) -> Result<T, ExecutionError> {
+    if !record_checksum::is_intact(bytes) {
         // A newer format may compute its checksum differently.
-        record_format::check_version(&location, &bytes)?;
+        record_format::check_version(location, bytes)?;
         return Err(ExecutionError::internal(format!(
             "read {location}: the file is corrupt: its content does not match its checksum; restore it from a backup, or remove \
              its `file_crc32` line if it was edited on purpose"
         )));
     }
-    record_format::decode(&location, &bytes).map(Some)
+    record_format::decode(location, bytes)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! It polls the scheduler for tasks over the worker's own channel, runs them within the worker's memory budget, and
 //! serves their shuffle output to other workers.
 
+mod read_ahead;
 mod task_runner;
 
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::SessionConfig;
 use datafusion_proto::protobuf::LogicalPlanNode;
+use sheaf_data_formats::pinned::ReadAhead;
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::DiagnosticCode;
 use sheaf_sql_planner::execution_context::ExecutionContext;
@@ -239,8 +241,11 @@ impl QueryExecutor {
             os_info: Some(ExecutorOperatingSystemSpecification::default().into()),
             ballista_protocol_version: BALLISTA_PROTOCOL_VERSION,
         };
-        let stores = Arc::new(inner.options.execution.stores.clone());
-        let config = move || -> SessionConfig { config::base_config().with_extension(Arc::clone(&stores)) };
+        // Each task has its own configuration, and with it its own counters and read-ahead.
+        let stores = inner.options.execution.stores.clone();
+        let config = move || -> SessionConfig {
+            config::base_config().with_extension(Arc::new(stores.with_new_counters())).with_extension(Arc::<ReadAhead>::default())
+        };
         let base = Arc::clone(&inner.base_runtime);
         let runtime = move |_: &SessionConfig| Ok(Arc::clone(&base));
         let engine = SheafExecutionEngine {

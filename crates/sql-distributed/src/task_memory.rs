@@ -18,8 +18,10 @@ use datafusion::execution::memory_pool::{
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::ExecutionPlan;
 use sheaf_data_shards::buckets::bucket::external_error;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_sql_core::settings::QuerySettings;
 use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_planner::session::create_store_registry;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::QueryWorker;
@@ -147,7 +149,7 @@ impl TaskMemory {
         Self { source, slots, lease: Mutex::default() }
     }
 
-    /// Returns the policy that gives each task its memory pool.
+    /// Returns the policy that gives each task its memory pool, and the stores of its configuration.
     pub(super) fn policy(self: Arc<Self>) -> MemoryPoolPolicy {
         Arc::new(move |base, config, vcores| {
             let lease = self.lease();
@@ -159,9 +161,11 @@ impl TaskMemory {
             let partition_bytes = if settings.exclusive { bytes } else { slot_bytes };
             let pool =
                 TaskPool { pool: FairSpillPool::new(bytes), partition_bytes, source: Arc::clone(&self.source), _lease: lease };
-            RuntimeEnvBuilder::from_runtime_env(&base)
-                .with_memory_pool(Arc::new(PeakRecordingPool::new(Arc::new(pool))))
-                .build_arc()
+            let mut runtime = RuntimeEnvBuilder::from_runtime_env(&base);
+            if let Some(stores) = config.get_extension::<StoreRegistry>() {
+                runtime = runtime.with_object_store_registry(create_store_registry(&stores, config.get_extension()));
+            }
+            runtime.with_memory_pool(Arc::new(PeakRecordingPool::new(Arc::new(pool)))).build_arc()
         })
     }
 

@@ -31,7 +31,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray};
+use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::config::{CsvOptions as EngineCsv, TableParquetOptions};
@@ -51,7 +51,8 @@ use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 use object_store::ObjectMeta;
-use sheaf_data_formats::table::{self, OpenTable, TablePartitions, row_position};
+use sheaf_data_formats::parquet_file::FooterSummary;
+use sheaf_data_formats::table::{self, OpenTable, TableFileStats, TablePartitions, row_position};
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_formats::{formats, pinned};
 use sheaf_data_storage::error::DataError;
@@ -64,6 +65,7 @@ use sheaf_table_spec::spark_source::SparkReader;
 use sheaf_table_spec::{CsvOptions, TableFormat};
 
 use self::column_layout::ColumnLayoutProvider;
+use self::row_group_pruning::RowGroupPruner;
 use self::row_positions::RowPositionExec;
 use self::statistics::ScanProperties;
 use crate::expressions::short_circuit::guard_predicate;
@@ -99,6 +101,7 @@ pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> 
         properties: statistics::scan_properties(&table.stats, &table.columns, table.partitions.columns.len())?,
         partitions: table.partitions.clone(),
         first_splits: Vec::new(),
+        footers: if let TableFileStats::Parquet(footers) = &table.stats { Some(Arc::clone(footers)) } else { None },
         spark_reader: table.source.spark_reader().cloned().map(Box::new),
     };
     if let Some(settings) = table.source.spark_reader() {
@@ -140,6 +143,8 @@ struct PinnedTableProvider {
     partitions: TablePartitions,
     /// The number of the first [split](row_position) of each file.
     first_splits: Vec<usize>,
+    /// The summary of all footers, if the files are Parquet files with the table's columns.
+    footers: Option<Arc<FooterSummary>>,
 }
 
 impl TableProvider for PinnedTableProvider {
@@ -184,7 +189,7 @@ impl PinnedTableProvider {
             .map_err(|e| DataFusionError::External(Box::new(e)))?;
         let (partition_filters, filters): (Vec<Expr>, Vec<Expr>) =
             filters.iter().cloned().partition(|f| self.is_partition_filter(f));
-        let table = self.prune_partitions(state, partition_filters)?;
+        let table = self.keep_files([self.prune_partitions(state, partition_filters)?, self.prune_by_bounds(state, &filters)?]);
         match self.format {
             _ if self.spark_reader.is_some() => table.scan_rows(state, self.format, columns, limit),
             TableFormat::Parquet | TableFormat::Delta | TableFormat::Iceberg => {
@@ -212,27 +217,42 @@ impl PinnedTableProvider {
         !filter.is_volatile() && !columns.is_empty() && columns.iter().all(|column| is_partition_column(&column.name))
     }
 
-    /// Applies partition pruning: returns the table with only the files that satisfy the predicates. If none does, the
-    /// first file is kept.
-    fn prune_partitions(&self, state: &dyn Session, predicates: Vec<Expr>) -> QueryResult<Cow<'_, Self>> {
-        let Some(predicate) = conjunction(predicates) else { return Ok(Cow::Borrowed(self)) };
+    /// Returns whether the partition values of each file satisfy the predicates, if that is known.
+    fn prune_partitions(&self, state: &dyn Session, predicates: Vec<Expr>) -> QueryResult<Option<Vec<bool>>> {
+        let Some(predicate) = conjunction(predicates) else { return Ok(None) };
         let files = self.partitions.to_record_batch()?;
         let schema = DFSchema::try_from(files.schema())?;
         let predicate = state.create_physical_expr(guard_predicate(predicate, &schema)?, &schema)?;
         // The filter above the scan reports the error, unless a test of another column removes the rows that cause it.
-        let Ok(matches) = predicate.evaluate(&files) else { return Ok(Cow::Borrowed(self)) };
-        let matches = matches.into_array(files.num_rows())?;
+        let Ok(matches) = predicate.evaluate(&files) else { return Ok(None) };
+        Ok(Some(matches.into_array(files.num_rows())?.as_boolean().iter().map(|matches| matches == Some(true)).collect()))
+    }
+
+    /// Returns whether the bounds of each file allow a row that satisfies the predicates, if they exclude any file.
+    fn prune_by_bounds(&self, state: &dyn Session, predicates: &[Expr]) -> QueryResult<Option<Vec<bool>>> {
+        let bounds = self.footers.as_ref().and_then(|footers| footers.describe_bounds(&self.columns));
+        let Some((bounds, predicate)) = bounds.zip(conjunction(predicates.iter().cloned())) else { return Ok(None) };
+        let predicate = state.create_physical_expr(predicate, &DFSchema::try_from(Arc::clone(&self.schema))?)?;
+        let may_match = RowGroupPruner::try_new(&predicate, &self.schema).and_then(|pruner| pruner.test_files(&bounds));
+        Ok(may_match.filter(|may_match| may_match.len() == self.files.len() && may_match.contains(&false)))
+    }
+
+    /// Returns the table with only the files that all tests keep. If there is none, the first file is kept.
+    fn keep_files(&self, tests: [Option<Vec<bool>>; 2]) -> Cow<'_, Self> {
+        if tests.iter().all(Option::is_none) {
+            return Cow::Borrowed(self);
+        }
         let mut selected: Vec<usize> =
-            (0..files.num_rows()).filter(|index| matches.is_valid(*index) && matches.as_boolean().value(*index)).collect();
+            (0..self.files.len()).filter(|index| tests.iter().flatten().all(|keeps| keeps[*index])).collect();
         if selected.is_empty() {
             selected.push(0);
         }
         let mut table = self.clone();
         table.files = selected.iter().map(|index| self.files[*index].clone()).collect();
         table.first_splits = selected.iter().map(|index| self.first_splits[*index]).collect();
-        table.partitions.values = selected.iter().map(|index| self.partitions.values[*index].clone()).collect();
+        table.partitions.values = selected.iter().filter_map(|index| self.partitions.values.get(*index).cloned()).collect();
         table.properties.statistics = table.properties.statistics.to_inexact();
-        Ok(Cow::Owned(table))
+        Cow::Owned(table)
     }
 
     /// Plans a scan of whole files with a [`RowFormat`] decoder, or of splits with Spark's reader.

@@ -55,7 +55,7 @@ impl ExecutionContext {
     /// Returns a context whose queries share their listings and open tables, and so do not see later changes.
     #[must_use]
     pub fn with_shared_tables(&self) -> Self {
-        Self { stores: self.stores.with_listing_cache(), open_tables: Some(Arc::default()), ..self.clone() }
+        Self { stores: self.stores.with_read_cache(), open_tables: Some(Arc::default()), ..self.clone() }
     }
 
     pub(crate) fn find_open_table(&self, table: &TableSpec) -> Option<OpenTable> {

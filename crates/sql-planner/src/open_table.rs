@@ -4,13 +4,14 @@
 
 pub mod partition_filter;
 mod pruning;
+mod row_need;
 mod spark;
 
 use std::collections::BTreeSet;
 
 use sheaf_data_formats::formats;
 use sheaf_data_formats::inference::schema_workers::InferenceContext;
-use sheaf_data_formats::lake::snapshot::FilterPlanner;
+use sheaf_data_formats::lake::snapshot::{FilterPlanner, SnapshotFile};
 use sheaf_data_formats::source::{DatasetSource, QueryTable, TableInferenceStats};
 use sheaf_data_formats::table::discovery::TableFiles;
 use sheaf_data_formats::table::listing::pin_files;
@@ -23,7 +24,9 @@ use sheaf_table_spec::{FileSelection, TableSpec};
 
 use crate::execution_context::ExecutionContext;
 use pruning::FilePruner;
-pub use pruning::{PruningQuery, open_for_query};
+pub use pruning::{PruningQuery, QueryResultUse, open_for_query};
+use row_need::RowNeed;
+pub use row_need::answer_count;
 
 /// Finds, pins and opens all files of a table.
 pub async fn open_table(context: InferenceContext<'_>, table: &TableSpec) -> Result<OpenTable, DataError> {
@@ -90,7 +93,14 @@ async fn open_files(
     let mut listing = find_table_files(context.stores, table, &job_path).await?;
     let planner = pruner.filter(|_| table.file_selection.is_none()).map(|pruner| pruner as &dyn FilterPlanner);
     if let Some(mut snapshot) = Box::pin(versions::read_snapshot(context, &listing, table, planner, &job_path)).await? {
-        if let Some(FileSelection::Listed(locations)) = &table.file_selection {
+        let mut counted_rows = None;
+        // The files of an earlier version may be gone, and a query of it says so.
+        let is_latest = table.version.is_none() && table.as_of.is_none() && table.file_selection.is_none();
+        if let Some(pruner) = pruner.filter(|_| is_latest)
+            && let Some(need) = Box::pin(pruner.find_row_need(context.stores, &snapshot)).await
+        {
+            counted_rows = keep_needed_files(&mut snapshot.files, need);
+        } else if let Some(FileSelection::Listed(locations)) = &table.file_selection {
             keep_listed_files(&mut snapshot.files, locations, |file| &file.location)?;
         } else if let Some(pruner) = pruner.filter(|_| snapshot.statistics.is_some()) {
             let partitions = snapshot_table::partition_values(&snapshot);
@@ -102,8 +112,12 @@ async fn open_files(
         if let Some(FileSelection::PrunedWithout(locations)) = &table.file_selection {
             snapshot.files.retain(|file| !locations.contains(&file.location));
         }
+        let mut opened = Box::pin(snapshot_table::open_snapshot(context, snapshot, &listing.objects, table)).await?;
+        if let Some(rows) = counted_rows {
+            opened.stats = TableFileStats::Rows { rows };
+        }
         // Skipped files cannot change a snapshot's schema, so the caller need not know of them.
-        return Ok((Box::pin(snapshot_table::open_snapshot(context, snapshot, &listing.objects, table)).await?, 0));
+        return Ok((opened, 0));
     }
     if let Some(FileSelection::Listed(locations)) = &table.file_selection {
         keep_listed_files(&mut listing.files, locations, |(location, _)| location)?;
@@ -172,6 +186,22 @@ async fn open_files(
     }
     opened_table.warnings.extend(warnings.into_values().chain(listing.warning).map(|warning| format!("{job_path}: {warning}")));
     Ok((opened_table.with_partitions(&partition_columns), skipped))
+}
+
+/// Removes the files that a query does not need, by their row counts. Returns the number of rows if it needs only that.
+fn keep_needed_files(files: &mut Vec<SnapshotFile>, need: RowNeed) -> Option<u64> {
+    let RowNeed::First(needed_rows) = need else {
+        let rows = files.iter().try_fold(0_u64, |rows, file| rows.checked_add(file.count_rows()?))?;
+        files.clear();
+        return Some(rows);
+    };
+    let mut rows = 0_u64;
+    files.retain(|file| {
+        let is_needed = rows < needed_rows.max(1);
+        rows = rows.saturating_add(file.count_rows().unwrap_or(0));
+        is_needed
+    });
+    None
 }
 
 fn keep_listed_files<T>(files: &mut Vec<T>, locations: &BTreeSet<String>, locate: fn(&T) -> &String) -> Result<(), DataError> {

@@ -37,8 +37,7 @@ pub const PUSH_DOWN_FIELD_ACCESSES: bool = false;
 /// Creates a session in which `now()` is fixed at `now_ns` nanoseconds since the Unix epoch. Identifiers are
 /// case-sensitive.
 pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
-    let runtime =
-        RuntimeEnvBuilder::new().with_object_store_registry(Arc::new(ConfiguredStoreRegistry(stores.clone()))).build_arc();
+    let runtime = RuntimeEnvBuilder::new().with_object_store_registry(create_store_registry(stores, None)).build_arc();
     let runtime = runtime.expect("building a runtime without disk or memory limits cannot fail");
     let mut builder = SessionStateBuilder::new()
         .with_config(config())
@@ -104,7 +103,12 @@ fn config() -> SessionConfig {
 
 /// An object store registry that serves the configured stores and ignores new registrations.
 #[derive(Debug)]
-struct ConfiguredStoreRegistry(StoreRegistry);
+struct ConfiguredStoreRegistry(StoreRegistry, Option<Arc<pinned::ReadAhead>>);
+
+/// Returns the registry through which DataFusion reaches the configured stores.
+pub fn create_store_registry(stores: &StoreRegistry, read_ahead: Option<Arc<pinned::ReadAhead>>) -> Arc<dyn ObjectStoreRegistry> {
+    Arc::new(ConfiguredStoreRegistry(stores.clone(), read_ahead))
+}
 
 impl ObjectStoreRegistry for ConfiguredStoreRegistry {
     fn register_store(&self, _url: &url::Url, _store: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
@@ -114,8 +118,11 @@ impl ObjectStoreRegistry for ConfiguredStoreRegistry {
     fn get_store(&self, url: &url::Url) -> QueryResult<Arc<dyn ObjectStore>> {
         let not_allowed_error =
             || DataFusionError::External(Box::new(DataError::denied(url.as_str(), "outside the allowed folders and prefixes")));
-        let store =
-            if pinned::is_pinned_scheme(url.scheme()) { pinned::pinned_store(&self.0, url) } else { self.0.store_for_url(url) };
+        let store = if pinned::is_pinned_scheme(url.scheme()) {
+            pinned::pinned_store(&self.0, url, self.1.clone())
+        } else {
+            self.0.store_for_url(url)
+        };
         store.ok_or_else(not_allowed_error)
     }
 }

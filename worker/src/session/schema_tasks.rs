@@ -94,7 +94,7 @@ async fn serve_stream(
             }
             Some(Command::Run(task)) => {
                 let (id, stores, slots, send) =
-                    (task.id, resources.execution.stores.with_new_byte_counter(), Arc::clone(&slots), send.clone());
+                    (task.id, resources.execution.stores.with_new_counters(), Arc::clone(&slots), send.clone());
                 let queued_task = async move {
                     let _slot = slots.acquire().await;
                     send(Report::Finished(run_task(&stores, task).await));

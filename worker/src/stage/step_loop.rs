@@ -393,6 +393,7 @@ impl StepLoop {
         let total = &mut lock(&self.progress).work;
         total.rows += work.rows;
         total.bytes_read += work.bytes_read;
+        total.store_requests.add_later(resources.execution.stores.meter().take());
         total.read_ns += work.read_ns;
         total.compute_ns += work.compute_ns;
         total.merge_ns += work.merge_ns;

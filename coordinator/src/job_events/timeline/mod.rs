@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sheaf_cluster_scheduler::id::JobId;
+use sheaf_data_storage::stores::meter::RequestCounts;
 use sheaf_learn_core::algorithm::ProgressMetric;
 use sheaf_model_registry::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
 use sheaf_model_registry::job_result::QueryStageMetrics;
@@ -152,6 +153,17 @@ impl JobTimelines {
         if let Some(recording) = self.lock().jobs.get_mut(job).filter(|recording| recording.queries.len() < MAX_QUERIES) {
             recording.queries.push(progress.clone());
         }
+    }
+
+    /// Returns the requests that the tasks of a job's queries have sent to object stores under this leader.
+    pub fn count_query_requests(&self, job: &JobId) -> RequestCounts {
+        let trackers = self.lock().jobs.get(job).map(|recording| recording.queries.clone()).unwrap_or_default();
+        let mut total = RequestCounts::default();
+        trackers
+            .iter()
+            .flat_map(|tracker| tracker.snapshot().stages)
+            .for_each(|stage| total.add_later(stage.metrics.store_requests));
+        total
     }
 
     /// Returns the metrics of the query stages that a job has run under this leader.

@@ -10,7 +10,7 @@ use sheaf_sql_planner::number_literals::{check_literals, has_decimal};
 use sheaf_sql_planner::store_assignment::{assign_sql, can_assign, cast_sql};
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_syntax::SqlStatement;
-use sheaf_sql_syntax::references::is_same_name;
+use sheaf_sql_syntax::references::{find_references, is_same_name};
 use sheaf_sql_syntax::statement::catalog::InsertStatement;
 use sheaf_sql_syntax::tree::{SqlFragment, replace_spans};
 use sheaf_table_spec::{SchemaMode, SqlDialect, TableSpec, WriteMode};
@@ -65,6 +65,10 @@ pub(super) async fn insert(
         }
     };
 
+    // A job opens all its tables, which costs more the more files they have.
+    let queries = job.tables.iter().flat_map(|table| &table.sql).chain(&job.prepare);
+    let is_read = queries.flat_map(|sql| find_references(&SqlQuery::decode(sql))).any(|table| table.may_read(&insertion.table));
+    job.tables.retain(|table| is_read || !is_same_name(dialect, &table.name, &insertion.table));
     job.write.prepared = Some(location.clone());
     job.write.partition_by.clone_from(&table.partition_by);
     job.write.options.file_types = list_file_types(&table);
@@ -120,7 +124,7 @@ pub(super) async fn find_target(runner: &StatementRunner<'_>, name: &str) -> Res
         }
     };
     let files = runner.warehouse.locate(&table);
-    if files.contains(['*', '?', '[']) || execution.stores.size(&files).await?.is_some() {
+    if files.contains(['*', '?', '[']) || (!table.has_log() && execution.stores.size(&files).await?.is_some()) {
         return Err(statement_error(
             format!("cannot write to `{name}`, because {files} is no directory"),
             "copy it with CREATE TABLE … AS",

@@ -30,6 +30,10 @@ fn to_row(cells: &[&str]) -> TextRow {
 
 /// Returns the first columns of the rows as a result.
 fn to_result(names: &[&str], rows: &[TextRow]) -> Result<StatementOutcome, ExecutionError> {
+    Ok(StatementOutcome::Rows(to_batch(names, rows)?, Vec::new()))
+}
+
+fn to_batch(names: &[&str], rows: &[TextRow]) -> Result<RecordBatch, ExecutionError> {
     let columns = names.iter().enumerate().map(|(index, name)| {
         let cells = rows.iter().map(|row| row[index].as_deref());
         let array: ArrayRef = match *name {
@@ -38,7 +42,7 @@ fn to_result(names: &[&str], rows: &[TextRow]) -> Result<StatementOutcome, Execu
         };
         (*name, array)
     });
-    RecordBatch::try_from_iter(columns).map(StatementOutcome::Rows).map_err(ExecutionError::internal)
+    RecordBatch::try_from_iter(columns).map_err(ExecutionError::internal)
 }
 
 pub(super) async fn show(runner: &StatementRunner<'_>, listing: &ShowStatement) -> Result<StatementOutcome, ExecutionError> {
@@ -67,7 +71,7 @@ pub(super) async fn show(runner: &StatementRunner<'_>, listing: &ShowStatement) 
             let table = runner.state.find_table(&key).filter(|_| !is_declared(&runner.request.job.tables, name, runner.dialect));
             let comment = table.and_then(|table| table.comments.get("")).map(String::as_str);
             let detail = read_detail(&runner.context.execution.stores, &location, table.map(|_| key.as_str()), comment);
-            Ok(StatementOutcome::Rows(Box::pin(detail).await?))
+            Ok(StatementOutcome::Rows(Box::pin(detail).await?, Vec::new()))
         }
         ShowStatement::Properties(name, only_key) => {
             let location = locate_table(runner, name).await?;
@@ -78,8 +82,9 @@ pub(super) async fn show(runner: &StatementRunner<'_>, listing: &ShowStatement) 
         }
         ShowStatement::ExpiredFiles(name, retention) => {
             let location = locate_table(runner, name).await?;
-            let files = list_expired_files(runner, &location, *retention).await?;
-            to_result(&["path"], &files.into_iter().map(|file| vec![Some(file)]).collect::<Vec<_>>())
+            let (files, warnings) = list_expired_files(runner, &location, *retention).await?;
+            let rows: Vec<TextRow> = files.into_iter().map(|file| vec![Some(file)]).collect();
+            Ok(StatementOutcome::Rows(to_batch(&["path"], &rows)?, warnings))
         }
         ShowStatement::Partitions(name) => {
             let name = runner.qualify(name);

@@ -5,7 +5,8 @@ use std::time::Duration;
 use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_data_formats::lake::delta::commit::DeltaWriteOptions;
 use sheaf_data_formats::lake::delta::maintenance::{change_properties, restore, vacuum_table};
-use sheaf_data_formats::lake::delta::vacuum;
+use sheaf_data_formats::lake::delta::properties::KEEP_MODEL_VERSIONS;
+use sheaf_data_formats::lake::delta::vacuum::{VacuumOptions, VacuumPlan, plan_vacuum};
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;
@@ -31,18 +32,36 @@ pub(super) async fn locate_table(runner: &StatementRunner<'_>, name: &str) -> Re
     Ok(runner.context.execution.stores.canonical(&runner.warehouse.locate(&table))?)
 }
 
+/// Returns the files that `VACUUM` would delete, and its warnings.
 pub(super) async fn list_expired_files(
     runner: &StatementRunner<'_>,
     location: &str,
     retention: Option<Duration>,
-) -> Result<Vec<String>, ExecutionError> {
-    let stores = &runner.context.execution.stores;
-    let files = Box::pin(vacuum::list_expired_files(stores, location, retention, allows_short_retention(runner))).await?;
-    Ok(files.into_iter().map(|file| file.location).collect())
+) -> Result<(Vec<String>, Vec<String>), ExecutionError> {
+    let options = describe_vacuum(runner, retention).await?;
+    let plan = Box::pin(plan_vacuum(&runner.context.execution.stores, location, &options)).await?;
+    let remedy = format!("; to keep such versions, set the table property `{KEEP_MODEL_VERSIONS}` to true");
+    let warnings = describe_lost_versions(&plan, "would remove", &remedy);
+    Ok((plan.files.into_iter().map(|file| file.location).chain(plan.log_files).collect(), warnings))
 }
 
-fn allows_short_retention(runner: &StatementRunner<'_>) -> bool {
-    runner.settings.delta.as_ref().is_some_and(|delta| delta.allows_short_retention)
+async fn describe_vacuum(runner: &StatementRunner<'_>, retention: Option<Duration>) -> Result<VacuumOptions, ExecutionError> {
+    let mut models = Vec::new();
+    for record in runner.context.registry.list().await? {
+        let name = format!("{}@{}", record.name.unwrap_or_default(), record.version.unwrap_or_default());
+        models.extend(record.result.table_versions.into_values().map(|version| (name.clone(), version)));
+    }
+    // A job may read one version under several names.
+    models.dedup();
+    let may_be_short = runner.settings.delta.as_ref().is_some_and(|delta| delta.allows_short_retention);
+    Ok(VacuumOptions { retention, may_be_short, models })
+}
+
+fn describe_lost_versions(plan: &VacuumPlan, verb: &str, remedy: &str) -> Vec<String> {
+    let describe = |(version, models): (&u64, &Vec<String>)| {
+        format!("VACUUM {verb} version {version} of the table, which is needed to reproduce {}{remedy}", models.join(", "))
+    };
+    plan.lost_versions.iter().map(describe).collect()
 }
 
 pub(super) async fn maintain(
@@ -84,7 +103,10 @@ pub(super) async fn maintain(
             Box::pin(restore(stores, &location, commit, VersionSelector::AsOf { millis })).await?;
         }
         TableMaintenance::Vacuum(retention) => {
-            Box::pin(vacuum_table(stores, &location, commit, *retention, allows_short_retention(runner))).await?;
+            let options = describe_vacuum(runner, *retention).await?;
+            let plan = Box::pin(vacuum_table(stores, &location, commit, &options)).await?;
+            let remedy = format!("; to keep such versions in future, set the table property `{KEEP_MODEL_VERSIONS}` to true");
+            return Ok(StatementOutcome::Done(describe_lost_versions(&plan, "has removed", &remedy)));
         }
     }
     Ok(StatementOutcome::Done(Vec::new()))

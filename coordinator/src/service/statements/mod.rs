@@ -47,7 +47,10 @@ pub async fn run_statement(
     }
 
     check_target_case(request, statement)?;
-    let runner = &StatementRunner::open(context, request).await?;
+    // These statements change nothing before their job runs, so they read the catalog and each log once.
+    let reads_once = matches!(statement, CatalogStatement::Insert(_) | CatalogStatement::Change(_));
+    let planning = reads_once.then(|| Box::new(context.with_stores(context.execution.stores.with_read_cache())));
+    let runner = &StatementRunner::open(planning.as_deref().unwrap_or(context), request).await?;
     match statement {
         CatalogStatement::CreateDatabase(creation, comment) => {
             Box::pin(definition::create_database(runner, creation, comment.as_deref())).await

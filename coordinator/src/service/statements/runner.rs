@@ -81,7 +81,8 @@ pub enum StatementOutcome {
     Job(String),
     /// Its job was not accepted, for example because of a quota.
     Refused(Box<Status>),
-    Rows(RecordBatch),
+    /// Its result, with warnings.
+    Rows(RecordBatch, Vec<String>),
     /// Its result is that of this query.
     Query(String),
 }

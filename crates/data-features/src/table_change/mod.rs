@@ -86,7 +86,8 @@ impl ChangePlanner {
             if job.write.prepared.as_ref() != Some(&target.path) {
                 return Err(DataError::internal("prepare", "the changed table is not the job's output"));
             }
-            let layout = read_target(&statement, &target, execution).await?;
+            let execution = execution.with_shared_tables();
+            let layout = read_target(&statement, &target, &execution).await?;
             let columns = convert_columns(layout.arrow_schema()?.fields())?;
 
             let mut job = job.clone();
@@ -103,15 +104,8 @@ impl ChangePlanner {
                 groups: Vec::new(),
                 excluded_files: Default::default(),
             };
-            let mut planner = Box::new(Self {
-                job,
-                execution: execution.with_shared_tables(),
-                now_ns,
-                change,
-                skipping: None,
-                warnings: BTreeSet::new(),
-                source_job: None,
-            });
+            let mut planner =
+                Box::new(Self { job, execution, now_ns, change, skipping: None, warnings: BTreeSet::new(), source_job: None });
 
             let source_columns = planner.inspect_source().await?;
             planner.resolve_clauses(&source_columns, &layout)?;

@@ -43,7 +43,7 @@ pub(crate) use ranges::{FileTask, RangeTask};
 
 /// Identifies the encoding of tasks and summaries. A worker with a different value gets no tasks. Increase the number
 /// after the slash when a task, a summary or a rule of inference changes.
-pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/7");
+pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/8");
 
 /// Tables up to this size are read by the planning process, which is faster than a round trip to a worker.
 const MAX_LOCAL_BYTES: u64 = 2 << 20;
@@ -72,6 +72,8 @@ pub(crate) trait SchemaTask: Serialize + DeserializeOwned + Send + Sync + 'stati
     const KIND: &'static str;
     /// The summary.
     type Output: Serialize + DeserializeOwned + Send + 'static;
+    /// The number of tasks of a batch that run at the same time.
+    const CONCURRENCY: usize = MAX_CONCURRENT_OPENS;
 
     /// Returns the file that the task reads.
     fn file(&self) -> &PinnedFile;
@@ -106,7 +108,7 @@ impl<T: SchemaTask> TaskBatch<T> {
     pub(crate) async fn run(&self, stores: &StoreRegistry) -> Result<BatchOutput<T>, DataError> {
         let stores = if self.caches_input { stores.with_input_caching() } else { stores.clone() };
         let runs: Vec<_> = self.tasks.iter().map(|task| task.run(&stores)).collect();
-        stream::iter(runs).buffered(MAX_CONCURRENT_OPENS).map(InputError::capture).boxed().try_collect().await
+        stream::iter(runs).buffered(T::CONCURRENCY).map(InputError::capture).boxed().try_collect().await
     }
 
     /// Returns the location of the first file that the batch reads.
@@ -224,7 +226,9 @@ impl TaskRunner {
         let (stores, fallback) = (self.stores.clone(), Arc::clone(&self.fallback_permits));
         let Some(workers) = self.workers.clone() else { return async move { batch.run(&stores).await }.boxed() };
         let worker_timeout = self.worker_timeout;
+        let meter = stores.meter();
         let delegated = async move {
+            let work = meter.begin();
             let encoded = serde_json::to_vec(&batch).map_err(|error| DataError::internal(batch.location(), error))?;
             let reply = timeout(worker_timeout, workers.run(T::KIND, encoded.into(), position)).await.unwrap_or(Ok(None));
             // No worker could take the batch, so run it in this process.
@@ -232,7 +236,10 @@ impl TaskRunner {
                 let _permit = fallback.acquire().await;
                 return batch.run(&stores).await;
             };
-            postcard::from_bytes(&reply).map_err(|error| DataError::internal(batch.location(), error))
+            let (output, requests) =
+                postcard::from_bytes(&reply).map_err(|error| DataError::internal(batch.location(), error))?;
+            work.finish(requests);
+            Ok(output)
         };
         // Spawn the batch, so that retries continue and fallback slots are released while the consumer waits for another
         // one.

@@ -97,6 +97,8 @@ pub struct SnapshotFile {
     pub deletes: Vec<SnapshotDelete>,
     /// The number of distinct rows in `deletes`, if the metadata has it.
     pub deleted_rows: Option<u64>,
+    /// The number of rows with the deleted ones, if the metadata has it.
+    pub stored_rows: Option<u64>,
 }
 
 /// The value that a field of a struct has in all rows of a file.
@@ -135,6 +137,13 @@ impl TableSnapshot {
     /// Returns the columns that are not partition columns.
     pub fn stored_columns(&self) -> Vec<ColumnSpec> {
         self.columns.iter().filter(|column| !column.is_partition).map(|column| column.spec.clone()).collect()
+    }
+}
+
+impl SnapshotFile {
+    /// Returns the number of rows that are not deleted, if the metadata has it.
+    pub fn count_rows(&self) -> Option<u64> {
+        self.stored_rows?.checked_sub(self.deleted_rows.or(self.deletes.is_empty().then_some(0))?)
     }
 }
 

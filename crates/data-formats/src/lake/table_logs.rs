@@ -11,6 +11,8 @@ use sheaf_data_storage::json_store::join;
 use sheaf_data_storage::stores::{StoreRegistry, TableFileListing, is_remote};
 use sheaf_table_spec::TableFormat;
 
+use super::delta::is_known_table;
+
 /// The kind of a table with a log. A table with several logs, as Delta UniForm writes them, is of the first kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TableLogKind {
@@ -119,10 +121,11 @@ pub async fn find_enclosing_table(stores: &StoreRegistry, root: &str) -> Result<
     Ok(tables.into_iter().flatten().find(contains_root).or_else(|| find_hive_table(&join(root, ""))))
 }
 
-/// Returns whether a local directory has a Delta commit, without listing its data files.
-pub(crate) async fn is_local_delta_table(stores: &StoreRegistry, root: &str) -> bool {
+/// Returns whether a directory is certainly a Delta table, without listing its data files. The caller's listing meets any error again.
+pub(crate) async fn is_delta_table(stores: &StoreRegistry, root: &str) -> bool {
     if is_remote(root) {
-        return false;
+        let is_file = TableFormat::from_file_name(root.rsplit('/').next().unwrap_or(root)).is_some();
+        return !is_file && stores.check_writable(root).is_ok() && is_known_table(stores, root).await.unwrap_or(false);
     }
     let found = stores.find_ancestor_with(&join(root, "_delta_log"), "_delta_log", |name| name.ends_with(".json")).await;
     found.is_ok_and(|table| table.as_deref() == Some(root))

@@ -20,7 +20,7 @@ use super::shared_schema::find_parquet_schema;
 use super::to_parquet_error;
 
 /// The number of bytes read from the end of a file in the first request, which usually includes the whole footer.
-pub(super) const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
+pub(crate) const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
 
 /// Serves the metadata decoder from bytes that are already in memory where possible, and records the ranges that it
 /// requests.
@@ -74,8 +74,13 @@ pub(super) async fn load(object: &PinnedObject) -> Result<ParquetMetaData> {
     let reader = ParquetMetaDataReader::new().with_metadata_options(options).with_offset_index_policy(PageIndexPolicy::Optional);
     let footer = reader.load_and_finish(source, size).await?;
     if let Some((cache, key)) = cache {
+        // A file that has been read whole is kept whole, so that a scan in this process needs no request.
+        let is_whole = object.cache_limit() == 0 && available.find(&(0..size)).is_some();
         // Copy the bytes, because a slice would keep the whole prefetched range in memory.
-        let copies: Vec<_> = requested.0.iter().map(|(start, bytes)| (*start, Bytes::copy_from_slice(bytes))).collect();
+        let copies: Vec<_> = if is_whole { &available.0 } else { &requested.0 }
+            .iter()
+            .map(|(start, bytes)| (*start, Bytes::copy_from_slice(bytes)))
+            .collect();
         let bytes = copies.iter().map(|(_, bytes)| bytes.len()).sum();
         cache.insert(key, Arc::new(EncodedFooter(copies)), bytes);
     }

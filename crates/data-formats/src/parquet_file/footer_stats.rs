@@ -5,9 +5,11 @@ use parquet::basic::Type as PhysicalType;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::file::statistics::Statistics;
 use serde::{Deserialize, Serialize};
+use sheaf_data_storage::stores::is_remote;
 
 use crate::columns::batches::DAY_NS;
 use crate::columns::type_widening::{MAX_EXACT_INTEGER, ValueRange};
+use crate::parquet_file::file_bounds::{ColumnBounds, MAX_BOUNDED_COLUMNS};
 use crate::parquet_file::{ParquetFile, find_leaves};
 use crate::types::{self, ColumnSpec};
 
@@ -30,6 +32,8 @@ pub(crate) struct FooterStats {
     pub(super) columns: Vec<ColumnSummary>,
     pub(super) ranges: Vec<ValueRange>,
     pub(super) is_retyped: bool,
+    /// The bounds of the leading columns, if the file is remote.
+    pub(super) bounds: Vec<Option<ColumnBounds>>,
 }
 
 impl FooterStats {
@@ -49,14 +53,13 @@ impl FooterStats {
             has_reliable_statistics: types::source_type(field.data_type()).is_some()
                 && !list_chunks(file.metadata(), index).any(has_misleading_statistics),
         });
+        let columns: Vec<ColumnSummary> = columns.collect();
+        let has_bounds = is_remote(&file.object.file().location) && !file.is_retyped() && file.object.file().decoding.is_none();
+        let bounded = columns.iter().enumerate().take(if has_bounds { MAX_BOUNDED_COLUMNS } else { 0 });
+        let bounds =
+            bounded.map(|(index, column)| ColumnBounds::find(file, index).filter(|_| column.has_reliable_statistics)).collect();
         let ranges = (0..file.schema().fields().len()).map(|index| find_range(file, index)).collect();
-        Self {
-            row_groups: file.row_group_rows().collect(),
-            specs,
-            ranges,
-            columns: columns.collect(),
-            is_retyped: file.is_retyped(),
-        }
+        Self { row_groups: file.row_group_rows().collect(), specs, ranges, columns, bounds, is_retyped: file.is_retyped() }
     }
 }
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use sheaf_data_storage::error::DataError;
-use sheaf_data_storage::pin::PinnedFile;
+use sheaf_data_storage::pin::{MAX_CONCURRENT_LOOKUPS, PinnedFile};
 use sheaf_data_storage::stores::StoreRegistry;
 
 use super::footer::FOOTER_PREFETCH_BYTES;
@@ -42,6 +42,7 @@ pub(crate) struct FooterReport {
 impl SchemaTask for FooterTask {
     const KIND: &'static str = "parquet_footers";
     type Output = FooterReport;
+    const CONCURRENCY: usize = MAX_CONCURRENT_LOOKUPS;
 
     fn file(&self) -> &PinnedFile {
         &self.file

@@ -12,9 +12,10 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use futures::{StreamExt, TryStreamExt};
 use sheaf_data_storage::error::DataError;
-use sheaf_data_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
+use sheaf_data_storage::pin::{MAX_CONCURRENT_LOOKUPS, PinnedFile};
 use sheaf_data_storage::stores::metadata_cache::ContentKey;
 
+use super::file_bounds::{ColumnBounds, FileBounds};
 use super::large_footer::{decode_sample, open_for_planning};
 use super::{FooterTask, ParquetFile};
 use crate::columns::type_widening::ValueRange;
@@ -29,6 +30,9 @@ const SAMPLE_BYTES: usize = 16 << 20;
 
 /// The size of the sample when workers read the footers.
 const DISTRIBUTED_SAMPLE_FILES: usize = 32;
+
+/// The number of bounds of all files. A table with very many files has them for fewer columns.
+const MAX_BOUNDS: usize = 500_000;
 
 /// The maximum number of footers that are held as examples of their schemas.
 const MAX_SCHEMA_EXAMPLES: usize = 32;
@@ -55,6 +59,8 @@ pub struct FooterSummary {
     /// The sampled files in table order, always including the first and the last. A large footer has only some of its
     /// row groups.
     sample: Vec<ParquetFile>,
+    /// The bounds of the leading columns in each file.
+    bounds: Vec<Vec<Option<ColumnBounds>>>,
 }
 
 impl FooterSummary {
@@ -91,7 +97,7 @@ impl FooterSummary {
         let mut summary = Self::default();
         if !runner.is_distributed() {
             let add = |file: &PinnedFile, stats: FooterStats, footer: &ParquetFile| -> Result<(), DataError> {
-                summary.add(stats);
+                summary.add(stats, files.len());
                 visit.as_mut().map_or(Ok(()), |visit| visit(file, footer))
             };
             let sample = read_sample(context, files, HashMap::new(), add).await?;
@@ -113,7 +119,7 @@ impl FooterSummary {
         let mut examples: HashMap<[u8; 32], ParquetFile> = HashMap::new();
         while let Some(report) = reports.try_next().await? {
             let file = &files[summary.file_columns.len()];
-            summary.add(report.stats);
+            summary.add(report.stats, files.len());
             returned.extend(report.footer.map(|footer| (file.location.as_str(), footer)));
             let Some((visit, schema_digest)) = visit.as_mut().zip(report.schema_digest) else { continue };
             if examples.len() > MAX_SCHEMA_EXAMPLES {
@@ -140,6 +146,12 @@ impl FooterSummary {
         self.sample.iter()
     }
 
+    /// Returns the bounds of the files for a table with these columns, unless the files are local.
+    pub fn describe_bounds<'a>(&'a self, table_columns: &'a [ColumnSpec]) -> Option<FileBounds<'a>> {
+        let bounds = FileBounds { table_columns, file_columns: &self.file_columns, bounds: &self.bounds };
+        self.bounds.iter().any(|bounds| !bounds.is_empty()).then_some(bounds)
+    }
+
     /// Returns the number of rows in all files.
     pub fn rows(&self) -> u64 {
         self.units.iter().fold(0, |rows, unit| u64::saturating_add(rows, unit.source_rows))
@@ -160,7 +172,9 @@ impl FooterSummary {
     }
 
     /// Adds the statistics of the next file.
-    fn add(&mut self, FooterStats { row_groups, specs, columns, ranges, is_retyped }: FooterStats) {
+    fn add(&mut self, stats: FooterStats, file_count: usize) {
+        let FooterStats { row_groups, specs, columns, ranges, is_retyped, bounds } = stats;
+        self.bounds.push(bounds[..bounds.len().min(MAX_BOUNDS / file_count)].to_vec());
         let (index, mut first_row) = (self.file_columns.len() as u32, 0);
         for (group, rows) in (0..).zip(row_groups) {
             self.units.push(LoadUnit { file: index, group, first_row, source_rows: rows, rows, text: None });
@@ -197,6 +211,7 @@ impl FooterSummary {
             + size_of_val(&self.units[..])
             + size_of_val(&self.file_columns[..])
             + spec_count * COLUMN_SPEC_BYTES
+            + self.bounds.iter().map(|bounds| 2 * size_of_val(&bounds[..])).sum::<usize>()
     }
 }
 
@@ -219,7 +234,7 @@ async fn read_sample(
     mut visit: impl FnMut(&PinnedFile, FooterStats, &ParquetFile) -> Result<(), DataError> + Send,
 ) -> Result<Vec<ParquetFile>, DataError> {
     let opens = futures::stream::iter((0..files.len()).map(|index| open_sampled(context, &files[index], &returned)));
-    let mut open_files = opens.buffered(MAX_CONCURRENT_OPENS);
+    let mut open_files = opens.buffered(MAX_CONCURRENT_LOOKUPS / 2);
     let (mut sample, mut index, mut stride, mut sample_bytes) = (Vec::new(), 0_usize, 1, 0);
     while let Some((stats, file)) = open_files.try_next().await? {
         visit(&files[index], stats, &file)?;

@@ -5,6 +5,7 @@ mod unsupported;
 
 use std::collections::BTreeSet;
 
+use futures::future::OptionFuture;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
 use sheaf_data_storage::stores::{self, StoreRegistry, TableFileListing};
@@ -114,12 +115,15 @@ pub(super) async fn locate_table<'t>(
     }
     // Without a glob, the directory of a table must be read through its log.
     let uses_log = pattern.is_none() && !has_spark_patterns(table) && table.format != Some(TableFormat::Files);
-    // Only the listing of an object store helps to pin the files that a log names.
-    if uses_log && table_logs::is_local_delta_table(stores, &root).await {
+    // The directory of a table with a long history has many files that its latest version does not need.
+    if uses_log && table_logs::is_delta_table(stores, &root).await {
         return Ok(with_log(TableFormat::Delta, root, ListedObjects::new()));
     }
 
-    let listing = match stores.list_table_files(&root).await {
+    // The search for an enclosing table is only started here, so that its requests overlap. It meets any error again.
+    let is_cached = stores::is_remote(&root) && stores.has_read_cache() && stores.check_writable(&root).is_ok();
+    let search = is_cached.then(|| Box::pin(find_enclosing_table(stores, &root, table.format.unwrap_or(TableFormat::Parquet))));
+    let listing = match futures::join!(stores.list_table_files(&root), OptionFuture::from(search)).0 {
         // A single object may be readable even if listing is forbidden, or unsupported as on a web server.
         Err(_) if stores::is_remote(&root) && pattern.is_none() && stores.size(&root).await.is_ok_and(|size| size.is_some()) => {
             TableFileListing::default()
@@ -148,7 +152,7 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     let TableFileListing { files: listed_files, hidden_directories, escaping_links, objects } = listing;
     let can_detect = table.format.is_none() && table.rules.detects_options();
     // The path is a single file.
-    if listed_files.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(to_job_error)?.is_some() {
+    if listed_files.is_empty() && matcher.is_none() && stores.size_once(&root).await.map_err(to_job_error)?.is_some() {
         let name = single_file_name(base, &root);
         let format = if can_detect && !name.contains('.') {
             detect_by_content(stores, &[&root]).await?

@@ -18,7 +18,7 @@ use sheaf_table_spec::table_version::unavailable_version;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
 use super::column_mapping::{FileMapping, map_file};
-use super::listing::{ListedObjects, pin_files};
+use super::listing::{ListedObjects, list_around, pin_files};
 use super::partitions::TablePartitions;
 use super::{OpenTable, TableFileStats};
 use crate::inference::schema_tasks::TaskRunner;
@@ -33,7 +33,7 @@ use crate::types::{self, ColumnSpec};
 type DeletePins = HashMap<String, PinnedFile>;
 
 /// Opens the files that remain in a snapshot after pruning. The metadata has no ETags, so the files are pinned from
-/// `listing`, the listing of the table's directory, as far as it has them.
+/// `listing`, the listing of the table's directory, if the caller has one.
 pub async fn open_snapshot(
     context: InferenceContext<'_>,
     snapshot: TableSnapshot,
@@ -116,8 +116,11 @@ async fn pin_snapshot(
             delete_locations.insert(with_path(location));
         }
     }
-    let files = pin_files(stores, locations, listing).await?;
-    let delete_pins = pin_files(stores, Vec::from_iter(delete_locations), listing).await?;
+    let wanted: Vec<&String> = locations.iter().chain(&delete_locations).map(|(location, _)| location).collect();
+    let own_listing = if listing.is_empty() { Some(list_around(stores, &snapshot.root, &wanted).await?) } else { None };
+    let listing = own_listing.as_ref().unwrap_or(listing);
+    let (files, delete_pins) =
+        futures::try_join!(pin_files(stores, locations, listing), pin_files(stores, Vec::from_iter(delete_locations), listing))?;
     Ok((files, delete_pins.into_iter().map(|pin| (pin.location.clone(), pin)).collect()))
 }
 

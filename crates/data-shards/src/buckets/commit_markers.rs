@@ -146,6 +146,17 @@ impl CommitMarkerStore {
         Ok(markers)
     }
 
+    /// Like [`Self::read_all`] for buckets of this many bits. A single bucket needs no listing.
+    pub async fn read_buckets(&self, bits: u32) -> Result<Vec<CommitMarker>, DataError> {
+        if bits > 0 {
+            return self.read_all().await;
+        }
+        match self.read(&format!("{}/{:05}.json", self.directory, 0)).await {
+            Err(DataError::NotFound { .. }) => Ok(Vec::new()),
+            marker => Ok(vec![marker?]),
+        }
+    }
+
     /// Deletes all markers, so that no bucket is committed.
     pub async fn clear(&self) -> Result<(), DataError> {
         self.stores.delete_directory(&self.directory).await.map(drop)

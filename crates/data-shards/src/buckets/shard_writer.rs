@@ -7,7 +7,7 @@
 //! A bucket is committed by its commit marker, which is written after its files. File names contain a hash of the
 //! content, so a repeated or abandoned attempt cannot change a committed bucket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -149,7 +149,8 @@ impl PartitionWriter {
     async fn write(self, mut input: SendableRecordBatchStream, disk: SpillDisk) -> Result<RecordBatch> {
         let Self { stores, options, memory, context } = self;
         let markers = CommitMarkerStore::new(&stores, &options.output_dir);
-        let committed = markers.committed_buckets().await.map_err(external_error)?;
+        let committed =
+            if options.repeats_commits { BTreeSet::new() } else { markers.committed_buckets().await.map_err(external_error)? };
         let budget = match context.memory_pool().memory_limit() {
             MemoryLimit::Finite(bytes) => bytes,
             MemoryLimit::Infinite | MemoryLimit::Unknown => MAX_SORT_BYTES,
@@ -167,7 +168,7 @@ impl PartitionWriter {
             groups_by_bucket.entry(group >> partition_bits).or_default().push(group);
         }
         for (bucket, groups) in groups_by_bucket {
-            if committed.contains(&bucket) && !options.repeats_commits {
+            if committed.contains(&bucket) {
                 continue;
             }
             let marker = match &options.output {

@@ -19,7 +19,7 @@ use sheaf_sql_operators::scan;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::{self, PlannedQuery, SqlTable, SqlView, bundles};
 use sheaf_sql_planner::open_table::partition_filter::to_memory_table;
-use sheaf_sql_planner::open_table::{self, PruningQuery};
+use sheaf_sql_planner::open_table::{self, PruningQuery, QueryResultUse};
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::table_change::{find_table, not_delta_error};
 use sheaf_sql_spec::table_copies::is_version_of;
@@ -52,13 +52,14 @@ impl AdhocQueryPlan {
             let mut request = request.clone();
             time_travel::expand(&mut request.tables, vec![&mut request.sql], &request.params, path)?;
             let request = &request;
-            let result = Self::plan_once(session, execution, request, &request.tables, path).await;
+            let shown = QueryResultUse::Shown(request.row_limit);
+            let result = Self::plan_once(session, execution, request, &request.tables, shown, path).await;
             // If planning fails, retry with the legacy rules for reading text tables, so that older queries keep
             // working.
             let (Err(DataError::Job(_)), Some(tables)) = (&result, read_options::with_legacy_csv_rules(&request.tables)) else {
                 return result;
             };
-            match Self::plan_once(session, execution, request, &tables, path).await {
+            match Self::plan_once(session, execution, request, &tables, shown, path).await {
                 Ok(mut fallback) => {
                     fallback.query.warnings.push(LEGACY_CSV_RULES_WARNING.to_owned());
                     Ok(fallback)
@@ -74,6 +75,7 @@ impl AdhocQueryPlan {
         execution: &ExecutionContext,
         request: &QueryRequest,
         tables: &[TableSpec],
+        result_use: QueryResultUse,
         path: &str,
     ) -> Result<Self, DataError> {
         let statement = SqlQuery::decode(&request.sql);
@@ -91,6 +93,7 @@ impl AdhocQueryPlan {
             sql_models: &request.sql_models,
             now_ns: request.now_ns,
             unpruned_tables: Vec::new(),
+            result_use,
         };
         let opened = open_table::open_for_query(execution, &mentioned_tables, &pruning_query).await?;
         for table in &other_tables {
@@ -110,7 +113,19 @@ impl AdhocQueryPlan {
         let query =
             frontend::plan_ad_hoc_query(session, &sql_tables, &views, &statement, &request.params, request.now_ns, path).await?;
         let logical = deadline::optimize(session, &with_limit(&query, request.row_limit)?);
-        let logical = logical.and_then(|plan| bundles::expand(plan, /* prepared */ false)).map_err(|e| to_data_error(&e))?;
+        let mut logical = logical.map_err(|e| to_data_error(&e))?;
+        if let Some((_, counted)) = opened.iter().find(|(_, table)| table.files.is_empty() && table.rows() > 0) {
+            logical = match open_table::answer_count(logical, counted.rows()).map_err(|e| to_data_error(&e))? {
+                Some(answered) => answered,
+                None if matches!(result_use, QueryResultUse::AllFiles) => {
+                    return Err(DataError::internal(path, "a table has no files"));
+                }
+                None => {
+                    return Box::pin(Self::plan_once(session, execution, request, tables, QueryResultUse::AllFiles, path)).await;
+                }
+            };
+        }
+        let logical = bundles::expand(logical, /* prepared */ false).map_err(|e| to_data_error(&e))?;
         Ok(Self { tables: opened, query, logical })
     }
 

@@ -3,11 +3,11 @@
 //! This is the only access outside the allowed locations, because a job is often allowed just the directory that it
 //! names. It reveals only whether the subdirectory has a file of a given kind.
 
-use futures::StreamExt as _;
-use futures::future::join_all;
+use futures::future::try_join_all;
+use futures::{FutureExt as _, StreamExt as _};
 use object_store::path::Path;
 
-use super::{StoreRegistry, bucket_root, canonical_location};
+use super::{StoreRegistry, canonical_location};
 use crate::error::DataError;
 
 /// The number of files in a subdirectory that are examined, which an object store lists in one response.
@@ -25,7 +25,7 @@ impl StoreRegistry {
         is_marker: fn(&str) -> bool,
     ) -> Result<Option<String>, DataError> {
         let (_, path) = self.resolve(location)?;
-        let Some(bucket) = bucket_root(location).and_then(|root| self.inner.remotes.get(&root)) else {
+        let Some(bucket) = self.find_bucket(location) else {
             let has_marker = |ancestor: &&std::path::Path| {
                 let Ok(entries) = ancestor.join(name).read_dir() else { return false };
                 entries.take(MAX_EXAMINED_FILES).flatten().any(|entry| is_marker(&entry.file_name().to_string_lossy()))
@@ -37,8 +37,9 @@ impl StoreRegistry {
         let probe = |depth: usize| {
             let ancestor: Path = path.parts().take(depth).collect();
             let subdirectory = ancestor.clone().join(name);
-            let mut objects = bucket.client.objects.list(Some(&subdirectory));
-            async move {
+            let description = format!("marker in {}", canonical_location(location, &subdirectory));
+            let search = async move {
+                let mut objects = bucket.client.objects.list(Some(&subdirectory));
                 for _ in 0..MAX_EXAMINED_FILES {
                     let file = objects.next().await?.ok()?.location;
                     if is_marker(file.prefix_match(&subdirectory)?.next().unwrap_or_default().as_ref()) {
@@ -46,8 +47,10 @@ impl StoreRegistry {
                     }
                 }
                 None
-            }
+            };
+            async move { self.read_once(&description, search.map(Ok::<_, DataError>)).await }
         };
-        Ok(join_all((0..path.parts().count()).rev().map(probe)).await.into_iter().flatten().next())
+        let probes = try_join_all((0..path.parts().count()).rev().map(probe));
+        Ok(self.meter().scope(probes).await?.into_iter().flatten().next())
     }
 }

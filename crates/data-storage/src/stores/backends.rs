@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use object_store::multipart::MultipartStore;
 use object_store::{ClientOptions, ObjectStore};
@@ -36,12 +37,14 @@ pub(super) struct BucketClient {
     pub(super) uploads: Option<Arc<dyn MultipartStore>>,
     /// The copier of parts, if the store has one.
     pub(super) copier: Option<Arc<PartCopier>>,
+    /// Whether the store has been seen to refuse a conditional write.
+    pub(super) has_conditional_writes: Arc<AtomicBool>,
 }
 
 impl BucketClient {
     pub(super) fn new(store: impl ObjectStore + MultipartStore) -> Self {
         let store = Arc::new(store);
-        Self { objects: store.clone(), uploads: Some(store), copier: None }
+        Self { objects: store.clone(), uploads: Some(store), copier: None, has_conditional_writes: Arc::default() }
     }
 }
 

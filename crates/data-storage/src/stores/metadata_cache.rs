@@ -113,7 +113,7 @@ impl<T: ?Sized> fmt::Debug for MetadataCache<T> {
 }
 
 /// The parts of a file that its footer is decoded from, each with its offset.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct EncodedFooter(pub Vec<(u64, Bytes)>);
 
 impl EncodedFooter {

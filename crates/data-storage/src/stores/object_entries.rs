@@ -1,10 +1,15 @@
 //! Object listings with sizes and modification times, for detecting new objects and removing old ones.
 
-use futures::TryStreamExt as _;
+use std::collections::BTreeSet;
+use std::future::ready;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt as _};
 use serde::{Deserialize, Serialize};
 
-use super::{StoreRegistry, canonical_location};
+use super::{StoreRegistry, canonical_location, is_remote};
 use crate::error::DataError;
 
 /// The name, size and modification time of an object.
@@ -16,6 +21,8 @@ pub struct ObjectEntry {
     pub bytes: u64,
     /// The modification time in milliseconds since the Unix epoch, by the store's clock.
     pub modified_ms: i64,
+    /// The ETag, if the store lists one.
+    pub etag: Option<String>,
 }
 
 /// Identifies the content of an object, in a form that is the same for a listing and for a HEAD request.
@@ -49,16 +56,46 @@ impl StoreRegistry {
 
     /// Lists all objects under a directory, sorted by name. A missing directory is empty.
     pub async fn list_entries(&self, directory: &str) -> Result<Vec<ObjectEntry>, DataError> {
-        let (store, path) = self.resolve(directory)?;
-        let root = canonical_location(directory, &path);
-        let entries = store.list(Some(&path)).map_ok(|meta| {
-            let location = canonical_location(directory, &meta.location);
-            let name = location.strip_prefix(&root).unwrap_or(&location).trim_start_matches('/').to_owned();
-            ObjectEntry { name, bytes: meta.size, modified_ms: meta.last_modified.timestamp_millis() }
-        });
-        let mut objects: Vec<ObjectEntry> = entries.try_collect().await.map_err(|e| DataError::store("list", directory, e))?;
+        let mut objects: Vec<ObjectEntry> = self.stream_entries(directory, "")?.try_collect().await?;
         objects.sort();
         Ok(objects)
+    }
+
+    /// Streams the objects under a directory whose names sort after `start`. A request is sent only when its page is needed.
+    /// Nearly all stores list in byte order, but it is not guaranteed.
+    pub fn stream_entries(
+        &self,
+        directory: &str,
+        start: &str,
+    ) -> Result<BoxStream<'static, Result<ObjectEntry, DataError>>, DataError> {
+        let (store, path) = self.resolve(directory)?;
+        let root = canonical_location(directory, &path);
+        let objects = match start {
+            "" => store.list(Some(&path)),
+            _ => {
+                let offset = Path::parse(format!("{path}/{start}")).map_err(|e| DataError::internal(directory, e))?;
+                store.list_with_offset(Some(&path), &offset)
+            }
+        };
+        let directory = directory.to_owned();
+        let convert = move |result: object_store::Result<ObjectMeta>| {
+            let meta = result.map_err(|e| DataError::store("list", &directory, e))?;
+            let location = canonical_location(&directory, &meta.location);
+            let name = location.strip_prefix(&root).unwrap_or(&location).trim_start_matches('/').to_owned();
+            Ok(ObjectEntry { name, bytes: meta.size, modified_ms: meta.last_modified.timestamp_millis(), etag: meta.e_tag })
+        };
+        // Some servers ignore the offset.
+        let start = start.to_owned();
+        Ok(objects.map(convert).try_filter(move |entry| ready(start.is_empty() || entry.name > start)).boxed())
+    }
+
+    /// Like [`Self::list_subdirectories`], for those whose names start with `prefix`, however many others there are.
+    pub async fn find_subdirectories(&self, directory: &str, prefix: &str) -> Result<BTreeSet<String>, DataError> {
+        if !is_remote(directory) {
+            return Ok(self.list_subdirectories(directory).await?.into_iter().filter(|name| name.starts_with(prefix)).collect());
+        }
+        let entries = self.stream_entries(directory, prefix)?.try_take_while(|entry| ready(Ok(entry.name.starts_with(prefix))));
+        entries.try_filter_map(|entry| ready(Ok(entry.name.split_once('/').map(|(name, _)| name.to_owned())))).try_collect().await
     }
 
     /// Returns the names of the directories directly under a directory, without listing their files.

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use http_body::Body as _;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
 };
@@ -27,6 +28,7 @@ use tracing::{debug, warn};
 
 use super::backends::EnvLookup;
 use super::idle_timeout::{IDLE_TIMEOUT, IdleTimeoutClient};
+use super::meter::{RequestCounts, RequestMeter};
 use crate::error::StoreOutageError;
 
 /// The time for which a request is repeated after its first failure.
@@ -110,6 +112,16 @@ struct ServerBusyError {
 impl RetryingClient {
     /// Sends a request once. A response with a transient status becomes an error.
     async fn send_once(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        let work = RequestMeter::current().begin();
+        let response = self.exchange(request).await;
+        let received = response.as_ref().ok().filter(|_| request.method() != Method::HEAD);
+        let received_bytes = received.and_then(|response| response.body().size_hint().exact().or(find_length(response)));
+        let bytes = request.body().content_length() as u64 + received_bytes.unwrap_or(0);
+        work.finish(RequestCounts { requests: 1, bytes, rounds: 1 });
+        response
+    }
+
+    async fn exchange(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let response = self.client.call(request.clone()).await;
         // A server that accepts a connection and then resets it is restarting, unlike one that speaks another protocol.
         if !response.as_ref().is_err_and(|error| matches!(error.kind(), HttpErrorKind::Connect | HttpErrorKind::Unknown)) {
@@ -175,11 +187,14 @@ impl HttpService for RetryingClient {
 fn is_large_download(request: &HttpRequest, response: &HttpResponse) -> bool {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     let is_listing = parameters.any(|parameter| matches!(parameter, "list-type=2" | "comp=list"));
-    let length = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     request.method() == Method::GET
         && response.status().is_success()
         && !is_listing
-        && length.is_none_or(|length| length > MAX_BUFFERED_BYTES)
+        && find_length(response).is_none_or(|length| length > MAX_BUFFERED_BYTES)
+}
+
+fn find_length(response: &HttpResponse) -> Option<u64> {
+    response.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
 /// Returns whether a response asks for the request to be repeated.

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 use futures::{StreamExt as _, TryStreamExt as _};
 
+use super::StoreRegistry;
 use super::s3_copy::PartCopier;
 use super::uploads::{MAX_CONCURRENT_PARTS, StagedUpload, UPLOAD_PART_BYTES, read_error};
-use super::{StoreRegistry, bucket_root};
 use crate::error::DataError;
 
 /// The smallest size that S3 allows for a part that is not the last.
@@ -109,7 +109,7 @@ impl StoreRegistry {
     }
 
     fn find_copier(&self, location: &str) -> Option<&PartCopier> {
-        self.inner.remotes.get(&bucket_root(location)?)?.client.copier.as_deref()
+        self.find_bucket(location)?.client.copier.as_deref()
     }
 
     /// Reads a range, and verifies its checksum.
@@ -160,7 +160,7 @@ impl StoreRegistry {
             && let (Some(source), Some(copier)) = (self.find_copier(&range.location), self.find_copier(location))
         {
             let source = source.name_source(&self.resolve(&range.location)?.1);
-            match copier.copy(&source, &range.bytes, (&path, id), index).await {
+            match self.meter().scope(copier.copy(&source, &range.bytes, (&path, id), index)).await {
                 Ok(part) => return Ok((part, range.to_hasher())),
                 // The credentials may not cover the source, or the service may have no such request.
                 Err(error) => tracing::debug!(location, %error, "the store did not copy a part, so it is uploaded"),
@@ -176,7 +176,7 @@ impl StoreRegistry {
             hasher.update(&bytes);
             content.push(bytes);
         }
-        let part = client.put_part(&path, &id.to_owned(), index, content.into_iter().collect()).await;
+        let part = self.meter().scope(client.put_part(&path, &id.to_owned(), index, content.into_iter().collect())).await;
         Ok((part.map_err(|e| DataError::store("write", location, e))?.content_id, hasher))
     }
 }

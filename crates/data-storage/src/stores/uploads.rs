@@ -118,7 +118,7 @@ impl StoreRegistry {
     pub async fn start_upload(&self, location: &str) -> Result<String, DataError> {
         let (client, path) = self.resolve_upload(location)?;
         self.check_write_fence(location).await?;
-        client.create_multipart(&path).await.map_err(|e| DataError::store("write", location, e))
+        self.meter().scope(client.create_multipart(&path)).await.map_err(|e| DataError::store("write", location, e))
     }
 
     /// Uploads the contents of `reader` as the parts of an upload.
@@ -131,7 +131,7 @@ impl StoreRegistry {
         let (client, path) = &self.resolve_upload(location)?;
         let id = &id.to_owned();
         let put_part = |index: usize, part: Bytes| async move {
-            let uploaded = client.put_part(path, id, index, part.into()).await;
+            let uploaded = self.meter().scope(client.put_part(path, id, index, part.into())).await;
             uploaded.map(|part| part.content_id).map_err(|e| DataError::store("write", location, e))
         };
         let (mut in_flight, mut parts) = (FuturesOrdered::new(), Vec::new());
@@ -159,14 +159,18 @@ impl StoreRegistry {
         let (client, path) = self.resolve_upload(location)?;
         self.check_write_fence(location).await?;
         let parts = upload.parts.iter().map(|part| PartId { content_id: part.clone() }).collect();
-        client.complete_multipart(&path, &upload.id, parts).await.map(drop).map_err(|e| DataError::store("write", location, e))
+        self.meter()
+            .scope(client.complete_multipart(&path, &upload.id, parts))
+            .await
+            .map(drop)
+            .map_err(|e| DataError::store("write", location, e))
     }
 
     /// Discards the parts of an upload, unless it has been completed. Azure cannot do this, and discards them after a week.
     pub async fn abort_upload(&self, location: &str, id: &str) -> Result<(), DataError> {
         let (client, path) = self.resolve_upload(location)?;
         self.check_write_fence(location).await?;
-        match client.abort_multipart(&path, &id.to_owned()).await {
+        match self.meter().scope(client.abort_multipart(&path, &id.to_owned())).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(DataError::store("delete", location, error)),
         }
@@ -200,7 +204,7 @@ impl StoreRegistry {
     /// Checks that a location is allowed, and returns the client for uploads to it.
     pub(super) fn resolve_upload(&self, location: &str) -> Result<(Arc<dyn MultipartStore>, Path), DataError> {
         let (_, path) = self.resolve(location)?;
-        let client = bucket_root(location).and_then(|root| self.inner.remotes.get(&root)?.client.uploads.clone());
+        let client = self.find_bucket(location).and_then(|bucket| bucket.client.uploads.clone());
         Ok((client.ok_or_else(|| DataError::denied(location, "this location does not support uploads"))?, path))
     }
 }

@@ -25,6 +25,18 @@ result_structs! {
         pub rows: Option<u64>,
     }
 
+    /// The requests that a job has sent to object stores.
+    #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct StoreRequests {
+        /// The number of requests.
+        pub requests: u64,
+        /// The size of the bodies of the requests and of their responses.
+        pub bytes: u64,
+        /// The number of requests that the job waited for one after another.
+        pub rounds: u64,
+    }
+
     /// The work of one stage of a job's SQL query.
     #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
     #[serde(default)]

@@ -23,6 +23,7 @@ use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
 use datafusion::prelude::SessionConfig;
 use sheaf_cluster_runtime::hold;
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::DiagnosticCode;
 use sheaf_sql_core::settings::QuerySettings;
 use sheaf_sql_core::traversal::TreeTraversal;
@@ -30,6 +31,7 @@ use sheaf_sql_operators::rules::substitute_operators;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
+use super::read_ahead::start_read_ahead;
 use crate::config::query_settings;
 use crate::protocol::spare_slots::TaskSlots;
 use crate::protocol::stage_metrics::StageMetrics;
@@ -207,12 +209,14 @@ impl QueryStageExecutor for TaskRunner {
         let pool = PeakRecordingPool::from_pool(context.memory_pool().as_ref());
         metrics.peak_memory_bytes = pool.map_or(0, PeakRecordingPool::peak_reserved) as u64;
         metrics.shuffled_bytes = file_bytes;
+        let meter = context.session_config().get_extension::<StoreRegistry>().map(|stores| stores.meter()).unwrap_or_default();
         if !partitions.is_empty() {
-            match self.engine.replicas.replicate(file, &self.writer.path, &self.writer.token).await {
+            match meter.scope(self.engine.replicas.replicate(file, &self.writer.path, &self.writer.token)).await {
                 Ok(is_uploaded) => metrics.replicated_bytes = if is_uploaded { file_bytes } else { 0 },
                 Err(error) => return Err(self.classify_error(DataFusionError::External(Box::new(error))).await),
             }
         }
+        metrics.store_requests = meter.take();
         self.metrics.get_or_init(|| metrics);
         tracing::debug!(query = file.query, stage = file.stage, task = task_id, "query task done");
         Ok(partitions)
@@ -228,6 +232,7 @@ impl TaskRunner {
     async fn write_output(&self, context: &Arc<TaskContext>) -> Result<(Vec<ShuffleWritePartition>, u64)> {
         let SheafExecutionEngine { memory, slots, .. } = &self.engine;
         let mut permit = memory.admit(&self.settings, 1 + self.extra_slots.len()).await?;
+        let _read_ahead = start_read_ahead(&self.writer.input, context);
         if self.settings.uncut {
             // All partitions must run at once, or the exchanges would buffer the rows of the others.
             return tokio::select! {

@@ -13,10 +13,19 @@ use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 use sheaf_data_shards::buckets::shard_writer::{INPUT_ROWS_METRIC, ShardsExec};
+use sheaf_data_storage::stores::meter::RequestCounts;
 
 /// The names of the counters, in the order of [`StageMetrics::to_array`].
-pub(crate) const COUNTER_NAMES: [&str; 5] =
-    ["peak_memory_bytes", "scanned_bytes", "shuffled_bytes", "spilled_bytes", "replicated_bytes"];
+pub(crate) const COUNTER_NAMES: [&str; 8] = [
+    "peak_memory_bytes",
+    "scanned_bytes",
+    "shuffled_bytes",
+    "spilled_bytes",
+    "replicated_bytes",
+    "store_requests",
+    "store_bytes",
+    "store_rounds",
+];
 /// A status has no field for text, so the plan is the name of a counter, after this prefix.
 const PLAN_PREFIX: &str = "plan:";
 const WRITER_ROWS: &str = "writer_rows";
@@ -36,6 +45,8 @@ pub struct StageMetrics {
     pub spilled_bytes: u64,
     /// The bytes of shuffle files that were copied to the store.
     pub replicated_bytes: u64,
+    /// The requests to object stores. The rounds are those of the task that had the most.
+    pub store_requests: RequestCounts,
     /// The operators of the first task that finished, one per line, each indented below its consumer.
     pub plan: String,
     /// The rows that reached the shard writer.
@@ -69,8 +80,18 @@ impl StageMetrics {
         totals
     }
 
-    pub(crate) fn to_array(&self) -> [u64; 5] {
-        [self.peak_memory_bytes, self.scanned_bytes, self.shuffled_bytes, self.spilled_bytes, self.replicated_bytes]
+    pub(crate) fn to_array(&self) -> [u64; 8] {
+        let RequestCounts { requests, bytes, rounds } = self.store_requests;
+        [
+            self.peak_memory_bytes,
+            self.scanned_bytes,
+            self.shuffled_bytes,
+            self.spilled_bytes,
+            self.replicated_bytes,
+            requests,
+            bytes,
+            rounds,
+        ]
     }
 
     /// Returns the form in which a task reports its metrics.
@@ -98,7 +119,8 @@ impl StageMetrics {
             }
         }
 
-        let [memory, scanned, shuffled, spilled, replicated] = values;
+        let [memory, scanned, shuffled, spilled, replicated, requests, bytes, rounds] = values;
+        self.store_requests.add_concurrent(RequestCounts { requests, bytes, rounds });
         self.peak_memory_bytes = self.peak_memory_bytes.max(memory);
         self.scanned_bytes += scanned;
         self.shuffled_bytes += shuffled;

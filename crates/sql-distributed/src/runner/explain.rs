@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray}
 use datafusion::common::human_readable_size;
 use sheaf_data_shards::query::{DISPLAY_TEXT_KEY, QueryProgress, QueryRequest, QueryRows, QueryRunner};
 use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::stores::meter::RequestCounts;
 use tokio::sync::watch;
 
 use crate::DistributedQueryRunner;
@@ -38,7 +39,11 @@ impl DistributedQueryRunner {
 
         let mut result = self.run(request, progress).await?;
         while result.next().await?.is_some() {}
-        let stages = self.tracker.snapshot().stages;
+        let mut stages = self.tracker.snapshot().stages;
+        // The requests of planning precede those of the first stage.
+        if let Some(first) = stages.first_mut() {
+            first.metrics.store_requests.add_later(self.execution.stores.meter().read());
+        }
         let paragraphs: Vec<String> = stages.iter().map(describe_stage).collect();
         to_result(to_columns(&stages), paragraphs.join("\n\n"), result.warnings)
     }
@@ -63,10 +68,17 @@ fn to_columns(stages: &[QueryStageProgress]) -> Vec<(&'static str, ArrayRef)> {
 
 fn describe_stage(progress: &QueryStageProgress) -> String {
     let QueryStageProgress { stage, tasks, rows, metrics, .. } = progress;
-    let [memory, scanned, shuffled, spilled, replicated] = metrics.to_array().map(|bytes| human_readable_size(bytes as usize));
+    let [memory, scanned, shuffled, spilled, replicated, _, store_bytes, _] =
+        metrics.to_array().map(|bytes| human_readable_size(bytes as usize));
+    let store = match metrics.store_requests {
+        RequestCounts { requests: 0, .. } => String::new(),
+        RequestCounts { requests, rounds, .. } => {
+            format!("store requests {requests}, rounds {rounds}, transferred {store_bytes}\n")
+        }
+    };
     format!(
         "Stage {stage}: tasks {tasks}, rows {rows}, time {:.3} s, peak memory {memory}\n\
-         scanned {scanned}, shuffled {shuffled}, spilled {spilled}, replicated {replicated}\n  {}",
+         scanned {scanned}, shuffled {shuffled}, spilled {spilled}, replicated {replicated}\n{store}  {}",
         progress.seconds(),
         metrics.plan.replace('\n', "\n  ")
     )

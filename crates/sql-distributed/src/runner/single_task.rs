@@ -41,6 +41,9 @@ impl DistributedQueryRunner {
             writer.output_dir = format!("{}/whole", writer.output_dir.trim_end_matches('/'));
             writer.single_task_bucket_bits = Some(std::mem::take(&mut buckets.bits));
         }
+        // The rows are few, so writing them again costs less than looking for an earlier attempt.
+        writer.repeats_commits = true;
+        let bits = buckets.bits;
         let bucketed = BucketExec::try_new(Arc::clone(&single_task.plan), buckets).map_err(|e| to_data_error(&e))?;
         let plan = Arc::new(ShardsExec::new(Arc::new(bucketed), writer.clone()));
         let session = self
@@ -56,7 +59,7 @@ impl DistributedQueryRunner {
             }
             result => result?,
         };
-        let markers = CommitMarkerStore::new(&self.execution.stores, &writer.output_dir).read_all().await?;
+        let markers = CommitMarkerStore::new(&self.execution.stores, &writer.output_dir).read_buckets(bits).await?;
         self.collect_buckets(input, &writer, &markers).await.map(Some)
     }
 }

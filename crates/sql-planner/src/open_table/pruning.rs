@@ -13,7 +13,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use async_trait::async_trait;
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::MemTable;
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, TryCast};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use futures::future::BoxFuture;
 use sheaf_data_formats::database::scope::resolve_extract;
@@ -27,6 +27,7 @@ use sheaf_data_formats::table::{OpenTable, TableFileStats, TablePartitions, plan
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_sql_core::deadline;
 use sheaf_sql_core::traversal::TreeTraversal;
 use sheaf_sql_operators::expressions::models::with_model_functions;
 use sheaf_sql_spec::SqlQuery;
@@ -39,6 +40,7 @@ use crate::frontend::partition_predicates::{self, FILE_INDEX_COLUMN, TableMentio
 use crate::frontend::{self, SqlTable, SqlView};
 use crate::open_table::open_once;
 use crate::open_table::partition_filter::run_probe;
+use crate::open_table::row_need::RowNeed;
 use crate::session::create_session;
 
 /// The size and the number of files up to which the types of a table are inferred from its skipped files too.
@@ -63,6 +65,17 @@ pub struct PruningQuery<'q> {
     pub now_ns: i64,
     /// Tables that are also read outside this query, and so must not be pruned.
     pub unpruned_tables: Vec<String>,
+    /// The use of the result.
+    pub result_use: QueryResultUse,
+}
+
+/// The use of a query's result, which decides whether a table's row counts may stand in for its files.
+#[derive(Debug, Clone, Copy)]
+pub enum QueryResultUse {
+    /// The tables must have the files of all matching rows, as those of a job do.
+    AllFiles,
+    /// The caller shows at most this many rows. It calls [`super::answer_count`] for a table that has rows but no files.
+    Shown(Option<u64>),
 }
 
 /// Open tables with their names.
@@ -76,7 +89,7 @@ pub fn open_for_query<'a>(
 ) -> BoxFuture<'a, Result<NamedTables, DataError>> {
     // The future is boxed because it is large, and would otherwise be embedded in the future of every caller.
     Box::pin(async move {
-        let execution = &ExecutionContext { stores: execution.stores.with_listing_cache(), ..execution.clone() };
+        let execution = &ExecutionContext { stores: execution.stores.with_read_cache(), ..execution.clone() };
         let tables = pin_aliases(&execution.stores, tables).await?;
         let (mut open_tables, mut pruned_tables) = (NamedTables::new(), Vec::new());
         for table in &tables {
@@ -266,6 +279,28 @@ impl<'q> FilePruner<'q> {
             needed_files.insert(0);
         }
         (needed_files.len() < file_count).then_some(needed_files)
+    }
+
+    /// Returns what the query needs of a table, if it reads no other one and needs only some rows.
+    pub(super) async fn find_row_need(&self, stores: &StoreRegistry, snapshot: &TableSnapshot) -> Option<RowNeed> {
+        let PruningQuery { sql, views, params, now_ns, result_use: QueryResultUse::Shown(row_limit), .. } = *self.query else {
+            return None;
+        };
+        // The words only save the planning of queries that certainly need more.
+        let texts: Vec<String> = views.iter().map(|view| &view.sql).chain([sql]).map(|sql| sql.text().to_lowercase()).collect();
+        let has = |word: &str| texts.iter().any(|text| text.contains(word));
+        if !(has("count") || has("limit") || row_limit.is_some()) || texts[views.len()].contains(" where ") {
+            return None;
+        }
+        let columns: Vec<ColumnSpec> = snapshot.columns.iter().map(|column| column.spec.clone()).collect();
+        let tables = [SqlTable { name: self.name.to_owned(), schema: planning_schema(&columns), provider: None }];
+        let session = create_session(stores, now_ns);
+        let query = frontend::plan_ad_hoc_query(&session, &tables, views, sql, params, now_ns, "").await.ok()?;
+        let mut plan = LogicalPlanBuilder::from(query.plan);
+        if let Some(rows) = row_limit.and_then(|rows| usize::try_from(rows).ok()) {
+            plan = plan.limit(0, Some(rows)).ok()?;
+        }
+        RowNeed::find(&deadline::optimize(&session, &plan.build().ok()?).ok()?)
     }
 
     /// Returns the files whose statistics allow a row that meets the probe's predicate, or `None` if they cannot decide it.

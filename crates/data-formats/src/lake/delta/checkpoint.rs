@@ -10,6 +10,7 @@ use delta_kernel::{KernelResult, Snapshot, SnapshotRef};
 
 use super::engine::KernelEngine;
 use super::features::SUPPORTED_IF_UNUSED;
+use super::transactions::list_dropped;
 
 /// Commits between two checkpoints if the table does not set `delta.checkpointInterval`. Spark has the same default.
 const DEFAULT_INTERVAL: u64 = 10;
@@ -22,7 +23,8 @@ pub(super) fn is_due_after(snapshot: &Snapshot) -> bool {
 
 /// Writes a checkpoint of a snapshot, and updates `_last_checkpoint`. This function blocks.
 pub(super) fn write(snapshot: SnapshotRef, engine: &KernelEngine) -> KernelResult<()> {
-    without_unused_features(snapshot)?.checkpoint(engine, None).map(drop)
+    let engine = KernelEngine { hidden_transactions: Arc::new(list_dropped(&snapshot, engine)?), ..engine.clone() };
+    without_unused_features(snapshot)?.checkpoint(&engine, None).map(drop)
 }
 
 /// Returns a copy of the snapshot whose protocol the Delta kernel supports for writing.

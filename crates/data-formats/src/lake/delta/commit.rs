@@ -21,6 +21,7 @@ use super::layout::DeltaLayout;
 use super::local_times::needs_feature;
 use super::log::{DeltaDataFile, WRITER_TAG};
 use super::properties::{add_timestamp_ntz, set_property};
+use super::transactions::transaction_id;
 use crate::lake::delta::layout::PartitionValues;
 use crate::lake::delta::statistics::FileDescription;
 use crate::lake::write_scope::WriteScope;
@@ -48,12 +49,6 @@ pub(super) struct PendingCommit {
     /// The layout that the files were written with.
     pub(super) layout: DeltaLayout,
     pub(super) files: Vec<NewDataFile>,
-}
-
-/// Returns the Delta transaction id (`appId`) for a run, which is one execution of the writing job. The transaction's
-/// version is the number of rows that the run wrote.
-pub(super) fn transaction_id(run: &str) -> String {
-    format!("sheaf-{run}")
 }
 
 impl PendingCommit {

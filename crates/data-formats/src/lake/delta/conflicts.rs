@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use delta_kernel::Snapshot;
+use futures::{FutureExt as _, StreamExt as _};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use sheaf_data_storage::error::DataError;
@@ -13,6 +14,7 @@ use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::JobError;
 
 use super::layout::{DeltaLayout, PartitionValues};
+use super::log_listing::CONCURRENT_READS;
 use super::url_to_location;
 use crate::lake::write_scope::{TableRead, WriteScope, parse_partitions};
 
@@ -70,9 +72,14 @@ pub(super) async fn check(
     let isolation = current.table_configuration().metadata().configuration().get("delta.isolationLevel");
     let ignores_blind_appends = isolation.is_some_and(|level| level.eq_ignore_ascii_case("WriteSerializable"));
 
-    for version in read.version + 1..=current.version() {
+    let read_version = |version: u64| read_commit(stores, table_dir, version).map(move |actions| (version, actions));
+    let mut commits = futures::stream::iter(read.version + 1..=current.version()).map(read_version).buffered(CONCURRENT_READS);
+    while let Some((version, actions)) = commits.next().await {
         let conflict = |change: &str| DataError::from(conflict_error(&format!("version {version} {change}")));
-        let actions = read_commit(stores, table_dir, version).await?;
+        let actions = match actions {
+            Err(DataError::NotFound { .. }) => return Err(conflict("has expired from the log while this job ran")),
+            other => other?,
+        };
         if actions.iter().any(|action| action.meta_data.is_some() || action.protocol.is_some()) {
             return Err(conflict("changed the table's metadata or protocol"));
         }

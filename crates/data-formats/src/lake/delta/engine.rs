@@ -3,9 +3,12 @@
 //! The kernel uses it to list and read files and to decode the JSON and Parquet files of the log. It writes only
 //! checkpoints. The kernel's API is synchronous, so all calls must run on a blocking thread.
 
+use std::collections::HashSet;
 use std::io::Cursor;
 use std::sync::Arc;
 
+use arrow::array::{AsArray as _, BooleanArray};
+use arrow::compute::filter_record_batch;
 use arrow::json::ReaderBuilder;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -24,6 +27,7 @@ use delta_kernel::{
     KernelResult, KernelResultIterator, KernelResultIteratorStatic, ParquetFooter, ParquetHandler, PredicateRef, StorageHandler,
 };
 use futures::TryStreamExt;
+use futures::future::join_all;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ParquetRecordBatchReaderBuilder};
@@ -31,12 +35,19 @@ use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use sheaf_data_storage::error::DataError;
+use sheaf_data_storage::stores::ObjectEntry;
 use tokio::runtime::Handle;
 use url::Url;
+
+use super::log_listing::{CONCURRENT_READS, LAST_CHECKPOINT, LogListing};
 
 /// The characters that are percent-encoded in a URL path: all but letters, digits and `/-_.=~`.
 const PATH_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'=').remove(b'~');
+
+/// The size up to which files are read concurrently.
+const MAX_CONCURRENT_FILE_BYTES: u64 = 4 << 20;
 
 /// Returns the URL of a path in the store with the given root, such as `file:///` or `s3://BUCKET/`.
 pub(super) fn object_url(root: &Url, path: &str) -> Result<Url, url::ParseError> {
@@ -50,6 +61,12 @@ pub(super) struct KernelEngine {
     /// The root URL of the store.
     pub(super) root: Url,
     pub(super) runtime: Handle,
+    /// The URL of the log and its listing, whose files are read through the process's cache.
+    pub(super) log: Option<(Url, LogListing)>,
+    /// Whether the kernel sees only the listed files of the log, and so sends no request to find them.
+    pub(super) is_confined_to_listing: bool,
+    /// The ids of the transactions that the kernel does not see.
+    pub(super) hidden_transactions: Arc<HashSet<String>>,
 }
 
 fn unsupported_write<T>() -> KernelResult<T> {
@@ -64,21 +81,54 @@ fn to_kernel_error(error: object_store::Error) -> KernelError {
 }
 
 impl KernelEngine {
+    pub(super) fn new(store: Arc<dyn ObjectStore>, root: Url) -> Self {
+        let runtime = Handle::current();
+        Self { store, root, runtime, log: None, is_confined_to_listing: false, hidden_transactions: Arc::default() }
+    }
+
     fn to_file_meta(&self, meta: &ObjectMeta) -> KernelResult<FileMeta> {
         let location = object_url(&self.root, meta.location.as_ref()).map_err(KernelError::generic_err)?;
         Ok(FileMeta { location, last_modified: meta.last_modified.timestamp_millis(), size: meta.size })
     }
 
     fn read_object(&self, location: &Url) -> KernelResult<Bytes> {
+        self.runtime.block_on(self.fetch(location))
+    }
+
+    async fn fetch(&self, location: &Url) -> KernelResult<Bytes> {
         if (location.scheme(), location.host_str()) != (self.root.scheme(), self.root.host_str()) {
             return Err(KernelError::generic(format!("{location} is not in the same object store as the Delta table")));
         }
         let path = Path::from_url_path(location.path()).map_err(KernelError::generic_err)?;
-        let read = async { self.store.get(&path).await?.bytes().await };
-        self.runtime.block_on(read).map_err(to_kernel_error)
+        if let Some((root, listing)) = &self.log
+            && let Some(name) = location.as_str().strip_prefix(root.as_str())
+        {
+            match listing.find(name) {
+                _ if name == LAST_CHECKPOINT && self.is_confined_to_listing => return Err(KernelError::file_not_found(path)),
+                Some(file) if name != LAST_CHECKPOINT => {
+                    return listing.read_file(file).await.map_err(|error| match error {
+                        DataError::NotFound { .. } => KernelError::file_not_found(path),
+                        other => KernelError::generic_err(other),
+                    });
+                }
+                _ => {}
+            }
+        }
+        async { self.store.get(&path).await?.bytes().await }.await.map_err(to_kernel_error)
     }
 
-    /// Reads the files sequentially, and decodes each with `decode`, which receives the file's content and URL.
+    fn hide_transactions(&self, data: ArrowEngineData) -> KernelResult<ArrowEngineData> {
+        let batch = data.record_batch();
+        let ids = batch
+            .column_by_name("txn")
+            .and_then(|column| column.as_struct_opt()?.column_by_name("appId")?.as_string_opt::<i32>());
+        let Some(ids) = ids.filter(|_| !self.hidden_transactions.is_empty()) else { return Ok(data) };
+        let is_kept: BooleanArray =
+            ids.iter().map(|id| Some(id.is_none_or(|id| !self.hidden_transactions.contains(id)))).collect();
+        Ok(ArrowEngineData::new(filter_record_batch(batch, &is_kept)?))
+    }
+
+    /// Decodes the files in order with `decode`, which receives a file's content and URL. Small files are read concurrently.
     fn read_batches<I>(
         &self,
         files: &[FileMeta],
@@ -87,29 +137,50 @@ impl KernelEngine {
     where
         I: Iterator<Item = KernelResult<ArrowEngineData>> + Send + 'static,
     {
-        let (engine, files) = (self.clone(), files.to_vec());
-        let read_file = move |file: FileMeta| match engine
-            .read_object(&file.location)
+        let is_small = files.iter().all(|file| file.size <= MAX_CONCURRENT_FILE_BYTES);
+        let groups: Vec<Vec<FileMeta>> = files.chunks(if is_small { CONCURRENT_READS } else { 1 }).map(<[_]>::to_vec).collect();
+        let engine = self.clone();
+        let read_group = move |group: Vec<FileMeta>| {
+            let contents = engine.runtime.block_on(join_all(group.iter().map(|file| engine.fetch(&file.location))));
+            group.into_iter().zip(contents)
+        };
+        let decode_file = move |(file, content): (FileMeta, KernelResult<Bytes>)| match content
             .and_then(|bytes| decode(bytes, file.location.as_str()))
         {
             Ok(rows) => Box::new(rows) as Box<dyn Iterator<Item = _> + Send>,
             Err(error) => Box::new(std::iter::once(Err(error))),
         };
-        let boxed = |data: KernelResult<ArrowEngineData>| data.map(|data| Box::new(data) as Box<dyn EngineData>);
-        Ok(Box::new(files.into_iter().flat_map(read_file).map(boxed)))
+        let engine = self.clone();
+        let boxed =
+            move |data: KernelResult<ArrowEngineData>| Ok(Box::new(engine.hide_transactions(data?)?) as Box<dyn EngineData>);
+        Ok(Box::new(groups.into_iter().flat_map(read_group).flat_map(decode_file).map(boxed)))
     }
 }
 
 impl StorageHandler for KernelEngine {
     fn list_from(&self, path: &Url) -> KernelResult<KernelResultIteratorStatic<FileMeta>> {
+        if let Some((root, listing)) = self.log.as_ref().filter(|_| self.is_confined_to_listing) {
+            let describe = |file: &ObjectEntry| {
+                let location = root.join(&utf8_percent_encode(&file.name, PATH_ENCODE_SET).to_string())?;
+                Ok(FileMeta { location, last_modified: file.modified_ms, size: file.bytes })
+            };
+            let mut files = listing.files().iter().map(describe).collect::<KernelResult<Vec<_>>>()?;
+            files.retain(|file| file.location > *path);
+            return Ok(Box::new(files.into_iter().map(Ok)));
+        }
         let start = Path::from_url_path(path.path()).map_err(KernelError::generic_err)?;
         // The kernel expects the files of the same directory that sort after `path`, in order.
         let directory = match path.path().ends_with('/') {
             true => start.clone(),
             false => Path::from_iter(start.parts().take(start.parts().count().saturating_sub(1))),
         };
-        let listed = self.runtime.block_on(self.store.list(Some(&directory)).try_collect::<Vec<_>>()).map_err(to_kernel_error)?;
-        let mut files: Vec<ObjectMeta> = listed.into_iter().filter(|meta| meta.location.as_ref() > start.as_ref()).collect();
+        let listing = if directory == start {
+            self.store.list(Some(&directory))
+        } else {
+            self.store.list_with_offset(Some(&directory), &start)
+        };
+        let mut files: Vec<ObjectMeta> = self.runtime.block_on(listing.try_collect()).map_err(to_kernel_error)?;
+        files.retain(|meta| meta.location > start);
         files.sort_by(|a, b| a.location.as_ref().cmp(b.location.as_ref()));
         let metas: Vec<_> = files.iter().map(|meta| self.to_file_meta(meta)).collect();
         Ok(Box::new(metas.into_iter()))

@@ -13,11 +13,10 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 
 use super::conflicts::read_commit;
+use super::log_listing::CONCURRENT_READS;
 use super::replay_cache::active_files;
 use super::write::{require_table, with_table};
 use crate::types;
-
-const CONCURRENT_READS: usize = 16;
 
 /// Returns the newest `limit` commits, with Spark's column names. Returns `None` if the directory has no Delta log.
 pub async fn read_history(stores: &StoreRegistry, table_dir: &str, limit: usize) -> Result<Option<RecordBatch>, DataError> {

@@ -37,7 +37,19 @@ pub struct DeltaDataFile {
     pub(super) row_tracking: Option<(i64, i64)>,
 }
 
+/// The part of a file's statistics that every query may need.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RecordCount {
+    num_records: u64,
+}
+
 impl DeltaDataFile {
+    /// Returns the number of rows with the deleted ones, if the log has it.
+    pub(super) fn count_stored_rows(&self) -> Option<u64> {
+        serde_json::from_str::<RecordCount>(self.statistics.as_deref()?).ok().map(|count| count.num_records)
+    }
+
     pub(super) fn vector_descriptor(&self) -> Option<&serde_json::Value> {
         self.deletion_vector.as_ref().map(|vector| &vector.descriptor)
     }

@@ -3,7 +3,6 @@
 //! Each is derived from the table's latest version at every attempt, and has the transaction of its run, so it happens once.
 
 use std::collections::{BTreeMap, HashSet};
-use std::time::Duration;
 
 use chrono::Utc;
 use delta_kernel::table_features::TableFeature;
@@ -24,9 +23,10 @@ use super::layout::DeltaLayout;
 use super::log::{DeltaDataFile, WRITER_TAG};
 use super::properties::{PropertyChanges, normalize};
 use super::replay_cache::active_files;
-use super::vacuum::{delete_files, find_last_uses, list_expired_files};
+use super::transactions::committed_rows;
+use super::vacuum::{VacuumOptions, VacuumPlan, delete_files, find_last_uses, plan_vacuum};
 use super::versions::{load_snapshot, locate_objects};
-use super::write::{NextVersion, WriteError, commit_version, committed_rows, require_table};
+use super::write::{NextVersion, WriteError, commit_version, require_table};
 
 /// Later writer versions keep state in the metadata that must not go back, such as the highest column ID.
 const MAX_REVERSIBLE_WRITER_VERSION: i32 = 4;
@@ -79,19 +79,20 @@ pub async fn vacuum_table(
     stores: &StoreRegistry,
     table_dir: &str,
     options: DeltaWriteOptions,
-    retention: Option<Duration>,
-    may_be_short: bool,
-) -> Result<(), DataError> {
-    let mut files = list_expired_files(stores, table_dir, retention, may_be_short).await?;
-    let horizon = files.iter().filter_map(|file| file.removed_ms).max();
+    vacuum: &VacuumOptions,
+) -> Result<VacuumPlan, DataError> {
+    let mut plan = plan_vacuum(stores, table_dir, vacuum).await?;
+    let horizon = plan.files.iter().filter_map(|file| file.removed_ms).max();
     if let Some(horizon_ms) = horizon {
         commit_horizon(stores, table_dir, options, horizon_ms).await?;
         // Some files may have been restored before that commit.
-        files = list_expired_files(stores, table_dir, retention, may_be_short).await?;
-        files.retain(|file| file.removed_ms.is_none_or(|time_ms| time_ms <= horizon_ms));
+        plan = plan_vacuum(stores, table_dir, vacuum).await?;
+        plan.files.retain(|file| file.removed_ms.is_none_or(|time_ms| time_ms <= horizon_ms));
     }
-    let locations: Vec<String> = files.into_iter().map(|file| file.location).collect();
-    delete_files(stores, locations).await
+    delete_files(stores, plan.files.iter().map(|file| file.location.clone()).collect()).await?;
+    // The log goes last, because it has the tombstones with which an interrupted run is continued.
+    stores.delete_all(plan.log_files.clone()).await?;
+    Ok(plan)
 }
 
 async fn commit_horizon(

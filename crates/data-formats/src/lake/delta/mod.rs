@@ -1,7 +1,7 @@
 //! Delta Lake tables. The Delta kernel replays the log and writes checkpoints; Sheaf reads and writes the data files
 //! and the commits.
 //!
-//! Reading: `versions` describes a version as a snapshot, `log` lists its files, and `skipping` has their statistics.
+//! Reading: `log_listing` finds the log files of a version, `versions` describes a version as a snapshot, `log` lists its files, and `skipping` has their statistics.
 //! Writing: [`write`] checks the table and commits, and `layout` converts the rows. [`maintenance`] commits without rows.
 
 mod cast;
@@ -15,11 +15,14 @@ pub mod history;
 mod layout;
 pub mod local_times;
 mod log;
+mod log_expiry;
+mod log_listing;
 pub mod maintenance;
 pub mod properties;
 mod replay_cache;
 mod skipping;
 mod statistics;
+mod transactions;
 pub mod vacuum;
 mod versions;
 pub mod write;
@@ -27,12 +30,12 @@ pub mod write;
 use delta_kernel::KernelError;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::{StoreRegistry, bucket_root, canonical_location};
-use tokio::runtime::Handle;
 use url::{Position, Url};
 
 use engine::KernelEngine;
 pub use layout::DeltaLayout;
 pub use log::DeltaDataFile;
+pub(crate) use log_listing::is_known_table;
 pub use statistics::{FileDescription, NanColumns};
 pub use versions::read_snapshot;
 pub(crate) use versions::{read_deletion_vector, resolve_version, table_url};
@@ -43,7 +46,7 @@ fn open_table(stores: &StoreRegistry, table_dir: &str) -> Result<(KernelEngine, 
     let root = bucket_root(table_dir).map_or_else(|| "file:///".to_owned(), |root| format!("{root}/"));
     let root = Url::parse(&root).map_err(|e| DataError::internal(table_dir, e))?;
     let table = engine::object_url(&root, &format!("{path}/")).map_err(|e| DataError::internal(table_dir, e))?;
-    Ok((KernelEngine { store, root, runtime: Handle::current() }, table))
+    Ok((KernelEngine::new(store, root), table))
 }
 
 /// Returns the store's error if that is the cause. Otherwise returns the input error "not `phrase` a Delta table", for a
@@ -54,7 +57,7 @@ fn table_error(table_dir: &str, phrase: &str, error: KernelError) -> DataError {
         KernelError::Backtraced { source, .. } => table_error(table_dir, phrase, *source),
         KernelError::GenericError { source } => match source.downcast::<object_store::Error>() {
             Ok(source) => DataError::store("read", table_dir, *source),
-            Err(_) => DataError::input(table_dir, message),
+            Err(source) => source.downcast::<DataError>().map_or_else(|_| DataError::input(table_dir, message), |error| *error),
         },
         _ => DataError::input(table_dir, message),
     }

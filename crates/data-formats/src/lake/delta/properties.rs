@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use delta_kernel::Snapshot;
 use delta_kernel::table_properties::TableProperties;
 use serde_json::{Value, json};
 use sheaf_errors::JobError;
@@ -15,6 +16,13 @@ pub type PropertyChanges = BTreeMap<String, Option<String>>;
 
 /// The property that says for how long `VACUUM` keeps removed files.
 pub(super) const FILE_RETENTION: &str = "delta.deletedFileRetentionDuration";
+
+/// The property that says for how long `VACUUM` keeps the files of the log. Without it, they are kept forever.
+const LOG_RETENTION: &str = "delta.logRetentionDuration";
+const LOG_CLEANUP: &str = "delta.enableExpiredLogCleanup";
+
+/// The property that makes `VACUUM` keep the versions from which the registry's models were trained.
+pub const KEEP_MODEL_VERSIONS: &str = "sheaf.keepModelVersions";
 
 /// The property that adds the feature `timestampNtz` to a table's protocol. As in Delta Lake, it is not stored.
 pub(super) const TIMESTAMP_NTZ_PROPERTY: &str = "delta.feature.timestampNtz";
@@ -41,7 +49,7 @@ enum PropertyKind {
     Choice(&'static [&'static str]),
 }
 
-const SETTABLE: [(&str, PropertyKind); 14] = [
+const SETTABLE: [(&str, PropertyKind); 15] = [
     ("delta.appendOnly", PropertyKind::Feature("appendOnly", 2)),
     ("delta.autoOptimize.autoCompact", PropertyKind::Flag),
     ("delta.autoOptimize.optimizeWrite", PropertyKind::Flag),
@@ -50,12 +58,13 @@ const SETTABLE: [(&str, PropertyKind); 14] = [
     (FILE_RETENTION, PropertyKind::Interval),
     ("delta.enableChangeDataFeed", PropertyKind::Feature("changeDataFeed", 4)),
     ("delta.enableDeletionVectors", PropertyKind::Choice(&["false"])),
-    ("delta.enableExpiredLogCleanup", PropertyKind::Flag),
+    (LOG_CLEANUP, PropertyKind::Flag),
     (TIMESTAMP_NTZ_PROPERTY, PropertyKind::Choice(&["supported"])),
     ("delta.isolationLevel", PropertyKind::Choice(&["Serializable", "WriteSerializable"])),
-    ("delta.logRetentionDuration", PropertyKind::Interval),
+    (LOG_RETENTION, PropertyKind::Interval),
     ("delta.targetFileSize", PropertyKind::Integer(1)),
     ("delta.tuneFileSizesForRewrites", PropertyKind::Flag),
+    (KEEP_MODEL_VERSIONS, PropertyKind::Flag),
 ];
 
 /// Parses `[interval] NUMBER UNIT`. The text that it returns has the only spelling that the kernel reads.
@@ -68,6 +77,17 @@ pub(super) fn parse_interval(text: &str) -> Option<(String, Duration)> {
     }
     let duration = TableProperties::from([(FILE_RETENTION, text.as_str())]).deleted_file_retention_duration?;
     Some((text, duration))
+}
+
+/// Returns the value of a flag, if a table sets it.
+pub(super) fn read_flag(snapshot: &Snapshot, key: &str) -> Option<bool> {
+    snapshot.table_configuration().metadata().configuration().get(key)?.to_lowercase().parse().ok()
+}
+
+/// Returns the time after which `VACUUM` deletes the files of a table's log, unless it keeps them forever.
+pub(super) fn find_log_retention(snapshot: &Snapshot) -> Option<Duration> {
+    let text = snapshot.table_configuration().metadata().configuration().get(LOG_RETENTION)?;
+    parse_interval(text).map(|(_, duration)| duration).filter(|_| read_flag(snapshot, LOG_CLEANUP) != Some(false))
 }
 
 impl PropertyKind {
@@ -94,7 +114,7 @@ impl PropertyKind {
 pub fn normalize(changes: &PropertyChanges) -> Result<PropertyChanges, JobError> {
     let mut normalized = PropertyChanges::new();
     for (key, value) in changes {
-        if !key.to_lowercase().starts_with("delta.") {
+        if !key.to_lowercase().starts_with("delta.") && !key.eq_ignore_ascii_case(KEEP_MODEL_VERSIONS) {
             normalized.insert(key.clone(), value.clone());
             continue;
         }

@@ -1,70 +1,76 @@
 //! A cache of Delta log replays. A job opens its table many times between its validation and its commit.
 //!
-//! Every lookup lists the log through the caller's stores, and the key covers the versions of the listed files. A new
+//! Every lookup has a listing of the log from the caller's stores, and the key covers the versions of the listed files. A new
 //! commit, a replaced table or an expired log therefore never finds an outdated entry.
 
 use std::sync::Arc;
 
-use delta_kernel::{KernelResult, Snapshot, SnapshotRef};
-use futures::TryStreamExt as _;
-use object_store::ObjectMeta;
-use sheaf_data_storage::error::DataError;
+use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_data_storage::stores::metadata_cache::ContentKey;
 use url::Url;
 
 use super::engine::KernelEngine;
 use super::log::{self, DeltaDataFile};
+use super::log_listing::{LAST_CHECKPOINT, LogListing, parse_version};
 
 /// The approximate memory for one column, log file or data file, apart from its statistics.
 const ITEM_BYTES: usize = 512;
-/// The number of digits of the version with which the name of a log file starts.
-const VERSION_DIGITS: usize = 20;
 
-/// One listing of a table's log.
-pub(super) struct LogListing {
-    stores: StoreRegistry,
-    /// The commits and checkpoints, with their versions, in ascending order.
-    files: Vec<(u64, ObjectMeta)>,
+/// Returns a version of the table at `url`, by default the latest, and makes `engine` read the listed files through the
+/// process's cache. This function blocks.
+pub(super) fn load_listed(
+    stores: &StoreRegistry,
+    listing: &LogListing,
+    url: &Url,
+    version: Option<u64>,
+    engine: &mut KernelEngine,
+) -> KernelResult<SnapshotRef> {
+    engine.log = Some((url.join("_delta_log/")?, listing.clone()));
+    let expected = version.or(listing.latest_version());
+    let files = expected.map_or(&[][..], |version| listing.find_segment(version));
+    let key = ContentKey::for_description(&format!("Delta snapshot {url} {expected:?} {files:?}"));
+    let cache = stores.summary_cache();
+    let snapshot = match cache.get(key).and_then(|value| value.downcast::<Snapshot>().ok()) {
+        Some(snapshot) => snapshot,
+        None => {
+            engine.runtime.block_on(listing.prefetch(files));
+            let listed = build_snapshot(url, version, &KernelEngine { is_confined_to_listing: true, ..engine.clone() });
+            let lacks_checkpoint = |snapshot: &SnapshotRef| {
+                snapshot.log_segment().checkpoint_version.is_none()
+                    && version.is_none()
+                    && listing.find(LAST_CHECKPOINT).is_some()
+            };
+            // A checkpoint may be incomplete or lost. The kernel then searches the whole log, or says what is wrong with it.
+            let Some(snapshot) = listed.ok().filter(|snapshot| !lacks_checkpoint(snapshot)) else {
+                return build_snapshot(url, version, engine);
+            };
+            let is_listed = files.last().and_then(|file| parse_version(&file.name)) == Some(snapshot.version());
+            if is_listed && files.iter().all(|file| file.etag.is_some()) {
+                let bytes = ITEM_BYTES * (files.len() + snapshot.schema().fields().count());
+                cache.insert(key, Arc::<Snapshot>::clone(&snapshot), bytes);
+            }
+            snapshot
+        }
+    };
+    if version.is_none() {
+        listing.remember_start(snapshot.log_segment().checkpoint_version.unwrap_or(0));
+    }
+    Ok(snapshot)
 }
 
-impl LogListing {
-    pub(super) async fn read(stores: &StoreRegistry, table_dir: &str) -> Result<Self, DataError> {
-        let directory = format!("{}/_delta_log", table_dir.trim_end_matches('/'));
-        let (store, path) = stores.resolve(&directory)?;
-        let listing = store.list(Some(&path)).try_collect::<Vec<_>>().await;
-        let listing = listing.map_err(|error| DataError::store("list", &directory, error))?;
-        let add_version = |file: ObjectMeta| Some((file.location.filename()?.get(..VERSION_DIGITS)?.parse().ok()?, file));
-        let mut files: Vec<(u64, ObjectMeta)> = listing.into_iter().filter_map(add_version).collect();
-        files.sort_by(|a, b| (a.0, &a.1.location).cmp(&(b.0, &b.1.location)));
-        Ok(Self { stores: stores.clone(), files })
+fn build_snapshot(url: &Url, version: Option<u64>, engine: &KernelEngine) -> KernelResult<SnapshotRef> {
+    let mut builder = Snapshot::builder_for(url.as_str());
+    if let Some(version) = version {
+        builder = builder.at_version(version);
     }
-
-    pub(super) fn latest_version(&self) -> Option<u64> {
-        self.files.last().map(|(version, _)| *version)
-    }
-
-    /// Returns a version of the table at `url`, by default the latest. This function blocks.
-    pub(super) fn load(&self, url: &Url, version: Option<u64>, engine: &KernelEngine) -> KernelResult<SnapshotRef> {
-        let expected = version.or(self.latest_version());
-        let files = &self.files[..self.files.partition_point(|(other, _)| Some(*other) <= expected)];
-        let key = ContentKey::for_description(&format!("Delta snapshot {url} {expected:?} {files:?}"));
-        let cache = self.stores.summary_cache();
-        if let Some(snapshot) = cache.get(key).and_then(|value| value.downcast::<Snapshot>().ok()) {
-            return Ok(snapshot);
+    let snapshot = builder.build(engine)?;
+    let segment = snapshot.log_segment();
+    match segment.listed.ascending_commit_files.first() {
+        Some(first) if first.version > 0 && segment.checkpoint_version.is_none() => {
+            Err(KernelError::generic(format!("its log starts at version {} without a checkpoint", first.version)))
         }
-
-        let mut builder = Snapshot::builder_for(url.as_str());
-        if let Some(version) = version {
-            builder = builder.at_version(version);
-        }
-        let snapshot = builder.build(engine)?;
-        // The kernel lists the log again, and may find a later version.
-        let is_listed = files.last().is_some_and(|(last, _)| *last == snapshot.version());
-        if is_listed && files.iter().all(|(_, file)| file.e_tag.is_some()) {
-            cache.insert(key, Arc::<Snapshot>::clone(&snapshot), ITEM_BYTES * (files.len() + snapshot.schema().fields().count()));
-        }
-        Ok(snapshot)
+        _ => Ok(snapshot),
     }
 }
 

@@ -4,7 +4,8 @@
 //! all commits are read too. A file that the log does not mention may belong to a running write, or to nobody who writes this
 //! table. It expires only if it has the name and the place of a data file, and never within [`DEFAULT_RETENTION`].
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::Utc;
@@ -15,15 +16,18 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::{ObjectEntry, StoreRegistry};
 use sheaf_errors::JobError;
+use sheaf_table_spec::table_version::TableVersion;
 
 use super::conflicts::{LogAction, read_commit};
 use super::engine::KernelEngine;
 use super::features::check_protocol;
 use super::log::decode_rows;
-use super::properties::{FILE_RETENTION, parse_interval};
+use super::log_expiry::{find_log_start, find_oldest_retained, is_retained};
+use super::log_listing::{CONCURRENT_READS, parse_version};
+use super::properties::{FILE_RETENTION, KEEP_MODEL_VERSIONS, parse_interval, read_flag};
 use super::replay_cache::active_files;
 use super::versions::locate_objects;
-use super::write::{WriteError, require_table, with_table};
+use super::write::{WriteError, require_table, with_table, with_version};
 
 /// The prefix of the subdirectory of the table to which an attempt of a job writes its files.
 pub const RUN_PREFIX: &str = "run-";
@@ -33,7 +37,6 @@ pub const RUN_PREFIX: &str = "run-";
 pub const UNCOMMITTED: &str = "_uncommitted";
 
 const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-const CONCURRENT_READS: usize = 16;
 
 /// A file that `VACUUM` may delete.
 #[derive(Debug)]
@@ -44,18 +47,94 @@ pub struct ExpiredFile {
     pub(super) removed_ms: Option<i64>,
 }
 
-/// Returns the expired files. A `retention` below the table's own is an error, unless it `may_be_short`.
-pub async fn list_expired_files(
-    stores: &StoreRegistry,
-    table_dir: &str,
-    retention: Option<Duration>,
-    may_be_short: bool,
-) -> Result<Vec<ExpiredFile>, DataError> {
+/// The arguments of `VACUUM`.
+#[derive(Debug, Clone, Default)]
+pub struct VacuumOptions {
+    /// The retention period of data files, instead of the table's own.
+    pub retention: Option<Duration>,
+    /// Whether `retention` may be below the table's own.
+    pub may_be_short: bool,
+    /// The names of the registry's model versions, each with a version of any table that it was trained on.
+    pub models: Vec<(String, TableVersion)>,
+}
+
+/// The effect of `VACUUM`.
+#[derive(Debug, Default)]
+pub struct VacuumPlan {
+    /// The expired data files.
+    pub files: Vec<ExpiredFile>,
+    /// The locations of the expired files of the log, from the oldest on.
+    pub log_files: Vec<String>,
+    /// The models whose versions of the table can no longer be read afterwards, by those versions.
+    pub lost_versions: BTreeMap<u64, Vec<String>>,
+}
+
+/// Returns what `VACUUM` would delete now.
+pub async fn plan_vacuum(stores: &StoreRegistry, table_dir: &str, options: &VacuumOptions) -> Result<VacuumPlan, DataError> {
+    let stores = &stores.without_read_cache();
     let root = stores.canonical(table_dir)?;
     let now_ms = Utc::now().timestamp_millis();
     // The log is read second, so that it has every commit that was complete during the listing.
-    let entries = stores.list_entries(&root).await?;
+    let entries: Arc<[ObjectEntry]> = stores.list_entries(&root).await?.into();
+    let (snapshot, mut files) = list_expired_files(stores, &root, options, Arc::clone(&entries), now_ms).await?;
+    let mut log_start = match find_oldest_retained(&snapshot, &entries, now_ms) {
+        Some(version) => find_log_start(stores, &root, version).await?,
+        None => 0,
+    };
+
+    let mut models: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+    for (model, table) in &options.models {
+        let version = table.version.filter(|_| table.table_id == snapshot.table_configuration().metadata().id());
+        if let Some(version) =
+            version.filter(|version| (!files.is_empty() || log_start > 0) && is_retained(&entries, *version as u64))
+        {
+            models.entry(version as u64).or_default().push(model.clone());
+        }
+    }
+    let mut lost_versions = BTreeMap::new();
+    for (version, models) in models {
+        let needed = list_needed_files(stores, &root, version).await?;
+        if read_flag(&snapshot, KEEP_MODEL_VERSIONS) == Some(true) {
+            files.retain(|file| !needed.contains(&file.location));
+            if version < log_start {
+                log_start = find_log_start(stores, &root, version).await?;
+            }
+        } else if version < log_start || files.iter().any(|file| needed.contains(&file.location)) {
+            lost_versions.insert(version, models);
+        }
+    }
+
+    let is_expired =
+        |name: &&String| name.strip_prefix("_delta_log/").and_then(parse_version).is_some_and(|version| version < log_start);
+    let log_files = entries.iter().map(|entry| &entry.name).filter(is_expired).map(|name| format!("{root}/{name}")).collect();
+    Ok(VacuumPlan { files, log_files, lost_versions })
+}
+
+/// Returns the canonical locations of the files of a version.
+async fn list_needed_files(stores: &StoreRegistry, root: &str, version: u64) -> Result<HashSet<String>, DataError> {
     let log_stores = stores.clone();
+    with_version(stores, root, Some(version), move |table, engine| {
+        let snapshot = require_table(table)?;
+        let mut locations = HashSet::new();
+        for file in active_files(&log_stores, &snapshot, engine)? {
+            let objects = locate_objects(snapshot.table_root(), &file.path, file.vector_descriptor())?;
+            locations.extend(objects.into_iter().map(|location| log_stores.canonical(&location).unwrap_or(location)));
+        }
+        Ok(locations)
+    })
+    .await
+}
+
+/// Returns the latest version, and the data files among `entries` that it has not needed for the retention period.
+async fn list_expired_files(
+    stores: &StoreRegistry,
+    root: &str,
+    options: &VacuumOptions,
+    entries: Arc<[ObjectEntry]>,
+    now_ms: i64,
+) -> Result<(SnapshotRef, Vec<ExpiredFile>), DataError> {
+    let (log_stores, table_dir, root) = (stores.clone(), root, root.to_owned());
+    let VacuumOptions { retention, may_be_short, .. } = *options;
     with_table(stores, table_dir, move |table, engine| {
         let snapshot = require_table(table)?;
         check_protocol(&snapshot)?;
@@ -67,7 +146,7 @@ pub async fn list_expired_files(
         let reserved: HashSet<&str> = entries.iter().filter_map(|entry| find_reserved_directory(&entry.name)).collect();
 
         let mut expired = Vec::new();
-        for ObjectEntry { name, modified_ms, .. } in &entries {
+        for ObjectEntry { name, modified_ms, .. } in entries.iter() {
             let location = format!("{root}/{name}");
             let removed_ms = last_uses.get(&location).copied();
             let is_expired = match removed_ms {
@@ -81,12 +160,12 @@ pub async fn list_expired_files(
                 expired.push(ExpiredFile { location, removed_ms });
             }
         }
-        Ok(expired)
+        Ok((snapshot, expired))
     })
     .await
 }
 
-/// Deletes the result of [`list_expired_files`], and the local directories of the runs that have no other files.
+/// Deletes data files, and the local directories of the runs that have no other files.
 pub(super) async fn delete_files(stores: &StoreRegistry, files: Vec<String>) -> Result<(), DataError> {
     stores.delete_all(files.clone()).await?;
     let parents: BTreeSet<&str> = files.iter().filter_map(|file| Some(file.rsplit_once('/')?.0)).collect();
@@ -158,7 +237,13 @@ pub(super) fn find_last_uses(
         Some((entry.name.strip_prefix("_delta_log/")?.strip_suffix(".json")?.parse().ok()?, entry.modified_ms))
     };
     let read = |(version, time_ms): (u64, i64)| async move {
-        read_commit(stores, root, version).await.map(|actions| (actions, time_ms))
+        match read_commit(stores, root, version).await {
+            // Another `VACUUM` has expired the commit, so no version that can be read needs the files of its tombstones.
+            Err(DataError::NotFound { .. }) if Some(version) < snapshot.log_segment().checkpoint_version => {
+                Ok((Vec::new(), time_ms))
+            }
+            other => other.map(|actions| (actions, time_ms)),
+        }
     };
     let mut commits = futures::stream::iter(entries.iter().filter_map(parse_commit)).map(read).buffered(CONCURRENT_READS);
     while let Some((actions, time_ms)) = engine.runtime.block_on(commits.try_next())? {

@@ -19,12 +19,12 @@ use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::JobError;
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::table_version::{TableVersion, VersionSelector, unavailable_version};
-use tokio::runtime::Handle;
 use url::Url;
 
 use super::engine::KernelEngine;
 use super::log::DeltaDataFile;
-use super::replay_cache::{LogListing, active_files};
+use super::log_listing::LogListing;
+use super::replay_cache::{active_files, load_listed};
 use super::skipping::LogStatistics;
 use super::{open_table, table_error, url_to_location};
 use crate::hive_paths::parse_value;
@@ -47,25 +47,28 @@ impl<'a> DeltaLog<'a> {
     /// Runs calls of the kernel, which block.
     async fn run<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&KernelEngine) -> KernelResult<T> + Send + 'static,
+        call: impl FnOnce(&mut KernelEngine) -> KernelResult<T> + Send + 'static,
     ) -> Result<T, DataError> {
-        let engine = self.engine.clone();
+        let mut engine = self.engine.clone();
         let result =
-            tokio::task::spawn_blocking(move || call(&engine)).await.map_err(|e| DataError::internal(self.directory, e))?;
+            tokio::task::spawn_blocking(move || call(&mut engine)).await.map_err(|e| DataError::internal(self.directory, e))?;
         result.map_err(|error| table_error(self.directory, "readable as", error))
     }
 
-    async fn load_version(&self, version: Option<u64>) -> Result<SnapshotRef, DataError> {
-        let listing = LogListing::read(self.stores, self.directory).await?;
-        let url = self.url.clone();
-        self.run(move |engine| listing.load(&url, version, engine)).await
+    async fn load_version(&mut self, version: Option<u64>) -> Result<SnapshotRef, DataError> {
+        let listing = LogListing::read_for(self.stores, self.directory, version).await?;
+        let (stores, url) = (self.stores.clone(), self.url.clone());
+        let snapshot;
+        (snapshot, self.engine) =
+            self.run(move |engine| Ok((load_listed(&stores, &listing, &url, version, engine)?, engine.clone()))).await?;
+        Ok(snapshot)
     }
 
-    async fn load_latest(&self) -> Result<SnapshotRef, DataError> {
+    async fn load_latest(&mut self) -> Result<SnapshotRef, DataError> {
         self.load_version(None).await
     }
 
-    async fn load(&self, selector: VersionSelector<'_>, job_path: &str) -> Result<SnapshotRef, DataError> {
+    async fn load(&mut self, selector: VersionSelector<'_>, job_path: &str) -> Result<SnapshotRef, DataError> {
         let version = match selector {
             VersionSelector::Latest => None,
             VersionSelector::Version(version) => Some(version),
@@ -86,11 +89,11 @@ impl<'a> DeltaLog<'a> {
         Err(unavailable_version(job_path, version, &cause).into())
     }
 
-    async fn find_version_at(&self, millis: i64, job_path: &str) -> Result<i64, DataError> {
+    async fn find_version_at(&mut self, millis: i64, job_path: &str) -> Result<i64, DataError> {
         let latest = self.load_latest().await?;
         let is_too_early = |error: &KernelError| matches!(error, KernelError::LogHistory(cause) if matches!(**cause, LogHistoryError::TimestampOutOfRange { .. }));
         let search =
-            move |engine: &KernelEngine| match latest_version_as_of(&latest, engine, millis, HistoryCommitType::Published) {
+            move |engine: &mut KernelEngine| match latest_version_as_of(&latest, engine, millis, HistoryCommitType::Published) {
                 Err(error) if is_too_early(&error) => Ok(None),
                 other => other.map(|commit| Some(commit.version as i64)),
             };
@@ -129,7 +132,7 @@ pub async fn read_snapshot(
     selector: VersionSelector<'_>,
     job_path: &str,
 ) -> Result<TableSnapshot, DataError> {
-    let log = DeltaLog::open(stores, directory)?;
+    let mut log = DeltaLog::open(stores, directory)?;
     let snapshot = log.load(selector, job_path).await?;
     let version = identify(&snapshot);
     let stores = stores.clone();
@@ -214,6 +217,7 @@ fn describe_file(entry: &DeltaDataFile, partitions: &[SnapshotColumn], table: &U
         nested_partition_values: Vec::new(),
         deletes,
         deleted_rows: entry.deletion_vector.as_ref().map(|vector| vector.rows),
+        stored_rows: entry.count_stored_rows(),
     })
 }
 
@@ -249,7 +253,7 @@ pub(crate) async fn read_deletion_vector(
     let location = &object.file().location;
     let table = Url::parse(table).map_err(|e| DataError::internal(location, e))?;
     let root = table.join("/").map_err(|e| DataError::internal(location, e))?;
-    let engine = KernelEngine { store: object.store(), root, runtime: Handle::current() };
+    let engine = KernelEngine::new(object.store(), root);
     let vector = parse_descriptor(descriptor).map_err(|error| vector_error(location, error))?;
     let result = tokio::task::spawn_blocking(move || vector.read(Arc::new(engine), &table)).await;
     result.unwrap_or_else(|panic| Err(KernelError::generic(panic))).map_err(|error| vector_error(location, error))

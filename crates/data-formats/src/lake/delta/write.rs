@@ -6,27 +6,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::datatypes::{Schema, SchemaRef};
 use delta_kernel::table_features::TableFeature;
-use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
+use delta_kernel::{KernelError, Snapshot, SnapshotRef};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, JobError};
 use sheaf_sql_spec::table_change::ChangeOperation;
 use sheaf_table_spec::WriteMode;
 
-use super::commit::{PendingCommit, transaction_id};
+use super::commit::PendingCommit;
 use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
 use super::log::DeltaDataFile;
-use super::replay_cache::{LogListing, active_files};
+use super::log_listing::LogListing;
+use super::properties::find_log_retention;
+use super::replay_cache::{active_files, load_listed};
+use super::transactions::committed_rows;
 use super::{checkpoint, conflicts, evolution, features, local_times, open_table, statistics, table_error, url_to_location};
 use crate::lake::delta::commit::{DeltaWriteOptions, NewDataFile};
 use crate::lake::write_scope::{PartitionFilter, PartitionText, parse_partitions};
 
 /// The number of times that a commit is retried after another writer took its version.
 const MAX_CONFLICTS: u32 = 100;
+
+/// The time after which a commit is looked for in the log, although the store has accepted it.
+const MAX_UNCHECKED_COMMIT_TIME: Duration = Duration::from_secs(30);
 
 /// `OPTIMIZE` combines the files below this size, which is half of that of new files.
 const SMALL_FILE_BYTES: u64 = 64 << 20;
@@ -44,14 +51,14 @@ pub(super) enum WriteError {
 
 /// Returns whether a directory holds a Delta table.
 pub async fn is_table(stores: &StoreRegistry, table_dir: &str) -> Result<bool, DataError> {
-    let log = format!("{}/_delta_log", table_dir.trim_end_matches('/'));
-    Ok(!stores.list(&log).await?.is_empty())
+    Ok(!LogListing::read(stores, table_dir).await?.files().is_empty())
 }
 
 /// Returns the number of rows that a run has committed to a table, if it has committed.
 pub async fn find_committed_rows(stores: &StoreRegistry, table_dir: &str, run: &str) -> Result<Option<u64>, DataError> {
     let run = run.to_owned();
-    with_table(stores, table_dir, move |table, engine| Ok(committed_rows(table.as_deref(), engine, &run)?)).await
+    with_table(&stores.without_read_cache(), table_dir, move |table, engine| Ok(committed_rows(table.as_deref(), engine, &run)?))
+        .await
 }
 
 /// Rejects a table that uses an unsupported feature, or whose rows the writer may not replace.
@@ -195,32 +202,48 @@ pub(super) struct NextVersion {
     version: u64,
     actions: Vec<serde_json::Value>,
     needs_checkpoint: bool,
+    /// The time for which the table keeps its log, if it sets one.
+    log_retention: Option<Duration>,
 }
 
 impl NextVersion {
     pub(super) fn after(snapshot: &Snapshot, actions: Vec<serde_json::Value>) -> Self {
-        Self { version: snapshot.version() + 1, actions, needs_checkpoint: checkpoint::is_due_after(snapshot) }
+        Self {
+            version: snapshot.version() + 1,
+            actions,
+            needs_checkpoint: checkpoint::is_due_after(snapshot),
+            log_retention: find_log_retention(snapshot),
+        }
     }
 }
 
 /// Commits the version that `build` derives from the table's current state, if it derives one. After a conflict with
-/// another writer, it derives the next one.
+/// another writer, it derives the next one. A read cache in `stores` must be new, because it serves the first attempt.
 pub(super) async fn commit_version<F>(stores: &StoreRegistry, table_dir: &str, build: F) -> Result<(), DataError>
 where
     F: FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<Option<NextVersion>, WriteError> + Clone + Send + Sync + 'static,
 {
     let table_dir = table_dir.trim_end_matches('/');
+    let (mut listed_stores, stores) = (stores.with_read_cache(), &stores.without_read_cache());
     for _ in 0..MAX_CONFLICTS {
-        let next = with_table(stores, table_dir, build.clone()).await?;
-        let Some(NextVersion { version, actions, needs_checkpoint }) = next else { return Ok(()) };
+        let listing = LogListing::read(&listed_stores, table_dir).await?;
+        let next = with_table(&listed_stores, table_dir, build.clone()).await?;
+        listed_stores = stores.with_read_cache();
+        let Some(NextVersion { version, actions, needs_checkpoint, log_retention }) = next else { return Ok(()) };
         let text = actions.iter().map(|action| action.to_string() + "\n").collect::<String>();
         // If the version exists, another writer committed first. That may be an earlier attempt of this run, which the next
         // iteration checks.
         if stores.put_if_absent(&conflicts::locate_commit(table_dir, version), text.into()).await? {
-            if needs_checkpoint {
+            if version == 0 {
+                listing.remember_start(0);
+            } else if needs_checkpoint {
                 write_checkpoint(stores, table_dir).await;
             }
-            return Ok(());
+            // Meanwhile, another writer may have taken this version, and `VACUUM` may have deleted it. Readers would then never
+            // see this commit, so the next iteration checks for it.
+            if listing.age() < log_retention.map_or(MAX_UNCHECKED_COMMIT_TIME, |time| MAX_UNCHECKED_COMMIT_TIME.min(time / 2)) {
+                return Ok(());
+            }
         }
     }
     Err(DataError::input(table_dir, format!("other writers committed first {MAX_CONFLICTS} times in a row; run the job again")))
@@ -249,7 +272,12 @@ fn next_version(
         if !pending.layout.is_plain() {
             return Err(table_changed_error().into());
         }
-        return Ok(Some(NextVersion { version: 0, actions: pending.create_actions(location)?, needs_checkpoint: false }));
+        return Ok(Some(NextVersion {
+            version: 0,
+            actions: pending.create_actions(location)?,
+            needs_checkpoint: false,
+            log_retention: None,
+        }));
     };
     if committed_rows(Some(snapshot.as_ref()), engine, &pending.options.run)?.is_some() {
         return Ok(None);
@@ -350,12 +378,6 @@ fn select_partitions(
     ))
 }
 
-/// Returns the number of rows that a run has committed, which is stored as the version of its Delta transaction.
-pub(super) fn committed_rows(table: Option<&Snapshot>, engine: &KernelEngine, run: &str) -> KernelResult<Option<u64>> {
-    let Some(snapshot) = table else { return Ok(None) };
-    Ok(snapshot.get_app_id_version(&transaction_id(run), engine)?.and_then(|rows| u64::try_from(rows).ok()))
-}
-
 /// Runs a blocking function on the latest snapshot of the table in a directory, or on `None` if there is no table.
 pub(super) async fn with_table<T: Send + 'static>(
     stores: &StoreRegistry,
@@ -371,17 +393,18 @@ pub(super) fn require_table(table: Option<SnapshotRef>) -> Result<SnapshotRef, J
 }
 
 /// Like [`with_table`], for any version.
-async fn with_version<T: Send + 'static>(
+pub(super) async fn with_version<T: Send + 'static>(
     stores: &StoreRegistry,
     table_dir: &str,
     version: Option<u64>,
     operation: impl FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<T, WriteError> + Send + 'static,
 ) -> Result<T, DataError> {
-    let listing = LogListing::read(stores, table_dir).await?;
-    let exists = listing.latest_version().is_some() || is_table(stores, table_dir).await?;
-    let (engine, url) = open_table(stores, table_dir)?;
+    let listing = LogListing::read_for(stores, table_dir, version).await?;
+    let (mut engine, url) = open_table(stores, table_dir)?;
+    let stores = stores.clone();
     let task = tokio::task::spawn_blocking(move || -> Result<T, WriteError> {
-        let table = exists.then(|| listing.load(&url, version, &engine)).transpose()?;
+        let table =
+            (!listing.files().is_empty()).then(|| load_listed(&stores, &listing, &url, version, &mut engine)).transpose()?;
         operation(table, &engine)
     });
     task.await.map_err(|error| DataError::internal(table_dir, error))?.map_err(|error| match error {

@@ -61,7 +61,7 @@ impl TableLocations {
         let metadata_path = metadata.properties.metadata_path.as_deref().map(|path| normalize_path(path).trim_end_matches('/'));
         let is_inside = metadata_path.and_then(|path| path.strip_suffix("/metadata")).is_none_or(|parent| parent == recorded);
         let root = stores.canonical(directory.filter(|_| is_inside).unwrap_or(recorded))?;
-        Ok(Self { stores: stores.clone(), root, recorded_root: format!("{recorded}/") })
+        Ok(Self { stores: stores.without_read_cache(), root, recorded_root: format!("{recorded}/") })
     }
 
     /// Returns the canonical location of a recorded path, or an error if it is not allowed.

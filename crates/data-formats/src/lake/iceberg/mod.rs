@@ -14,8 +14,10 @@ mod schema;
 mod skipping;
 mod values;
 
+use std::sync::Arc;
+
 use arrow::datatypes::DataType;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_data_storage::stores::StoreRegistry;
@@ -44,8 +46,7 @@ pub(crate) async fn resolve_version(
     table: &TableSpec,
     job_path: &str,
 ) -> Result<TableVersion, DataError> {
-    let (metadata, _) = load_metadata(stores, table, job_path).await?;
-    Ok(metadata.select(table.select_version()?, job_path)?.version)
+    Ok(load_metadata(stores, table, job_path).await?.0.select(table.select_version()?, job_path)?.version)
 }
 
 /// Reads the schema and the files of the version that a table selects, without those that the filter of `planner` excludes.
@@ -55,7 +56,7 @@ pub(crate) async fn read_snapshot(
     planner: Option<&dyn FilterPlanner>,
     job_path: &str,
 ) -> Result<TableSnapshot, DataError> {
-    let (metadata, locations) = load_metadata(context.stores, table, job_path).await?;
+    let (metadata, locations) = &*load_metadata(context.stores, table, job_path).await?;
     let selected = metadata.select(table.select_version()?, job_path)?;
     let invalid = |reason: String| DataError::input(&locations.root, reason);
     let columns = selected.schema.to_columns(metadata.properties.name_mapping.as_deref()).map_err(invalid)?;
@@ -69,28 +70,44 @@ pub(crate) async fn read_snapshot(
 
     let mut entries = match selected.snapshot {
         None => Vec::new(),
-        Some(snapshot) => read_entries(context, snapshot, &locations, &pruner).await.map_err(|error| match error {
+        Some(snapshot) => read_entries(context, snapshot, locations, &pruner).await.map_err(|error| match error {
             DataError::NotFound { .. } => unavailable_version(job_path, snapshot.snapshot_id, &error.to_string()).into(),
             other => other,
         })?,
     };
     entries.sort_by(|a, b| a.path.cmp(&b.path));
     let (data_files, delete_files): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.content == FileContent::Data);
-    let delete_index = DeleteIndex::new(&delete_files, &metadata.partition_specs, &locations)?;
+    let delete_index = DeleteIndex::new(&delete_files, &metadata.partition_specs, locations)?;
 
     let primitive_fields = selected.schema.list_primitive_fields();
     let mut files = Vec::with_capacity(data_files.len());
     for entry in &data_files {
         entry.check_readable("parquet")?;
         let (deletes, deleted_rows) = delete_index.find_deletes(entry)?;
-        let mut file = SnapshotFile { location: locations.resolve(&entry.path)?, deletes, deleted_rows, ..Default::default() };
-        add_partition_values(&mut file, entry, &metadata, &primitive_columns, &primitive_fields).map_err(invalid)?;
+        let mut file = SnapshotFile {
+            location: locations.resolve(&entry.path)?,
+            deletes,
+            deleted_rows,
+            stored_rows: Some(entry.rows),
+            ..Default::default()
+        };
+        add_partition_values(&mut file, entry, metadata, &primitive_columns, &primitive_fields).map_err(invalid)?;
         files.push(file);
     }
-    Ok(TableSnapshot { version: selected.version, root: locations.root, columns, files, statistics: None })
+    Ok(TableSnapshot { version: selected.version, root: locations.root.clone(), columns, files, statistics: None })
 }
 
+/// Reads the metadata once for a statement. Every location in it is checked when it is resolved.
 async fn load_metadata(
+    stores: &StoreRegistry,
+    table: &TableSpec,
+    job_path: &str,
+) -> Result<Arc<(TableMetadata, TableLocations)>, DataError> {
+    let description = format!("{:?}", (&table.path, &table.connection, &table.table));
+    stores.read_once(&description, read_metadata(stores, table, job_path).map_ok(Arc::new)).await
+}
+
+async fn read_metadata(
     stores: &StoreRegistry,
     table: &TableSpec,
     job_path: &str,

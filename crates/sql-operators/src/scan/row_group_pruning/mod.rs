@@ -17,7 +17,7 @@ use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
-use sheaf_data_formats::parquet_file::ParquetFile;
+use sheaf_data_formats::parquet_file::{FileBounds, ParquetFile};
 
 use footers::{CheckedReaderFactory, RowGroupStatistics};
 use predicate::derive_predicate;
@@ -49,6 +49,11 @@ impl RowGroupPruner {
     pub fn try_new(filter: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Option<Self> {
         let builder = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema));
         builder.try_build(derive_predicate(filter, schema)?).ok().filter(|predicate| !predicate.always_true()).map(Self)
+    }
+
+    /// Returns whether each file may have a row that passes the filter.
+    pub(super) fn test_files(&self, bounds: &FileBounds<'_>) -> Option<Vec<bool>> {
+        self.0.prune(bounds).ok()
     }
 
     /// Returns whether no row of the row group passes the filter.
