@@ -16,7 +16,7 @@ def make_job_id(time_ms):
 
 
 def write_history(path, versions, stored=None):
-    """Writes or continues a table, whose version N adds the row (N, N / 2) in a job of its own, and a checkpoint of the last one.
+    """Writes or continues a table, with a checkpoint of its last version. A job adds the row (N, N / 2) in version N.
 
     Only the files of the first `stored` versions exist, so a reader that opens any other one fails.
     """

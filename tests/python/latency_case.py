@@ -81,7 +81,7 @@ class LatencyCase(Case):
         wait_for(lambda: time.monotonic() - self.proxy.last_arrival > 10 * DELAY, "the cluster to be idle")
 
     def take_requests(self):
-        """Leaves out the requests that depend only on the time that passes: probes, and copies of a running job's state."""
+        """Leaves out the requests that depend only on time: probes, and copies of a running job's state."""
         periodic = re.compile(r"^/lake/store/(created-once|jobs/\w+/(logs|activity)/|backups/)")
         return [request for request in self.proxy.take_requests() if not periodic.match(request.target)]
 
