@@ -126,15 +126,26 @@ const EVEN_UNITS_PER_WORKER: usize = 6;
 /// The smallest share of a worker, in shards, that is worth reading a unit twice.
 const MIN_EVEN_SHARDS: usize = 4;
 
-/// Adds cuts within the load units if workers would be idle, as with a single row group, or with 5 for every 2 workers.
+/// Adds cuts within the load units if workers would be idle, as with a single row group, 5 for every 2 workers, or a
+/// large and a small one.
 pub(crate) fn divide_units(cuts: Vec<u32>, workers: usize) -> Vec<u32> {
     let (units, shards) = (cuts.len() - 1, cuts[cuts.len() - 1]);
-    if units >= workers {
-        let is_uneven = units < EVEN_UNITS_PER_WORKER * workers && !units.is_multiple_of(workers);
+    if workers < 2 {
+        return cuts;
+    } else if units >= workers {
+        let even_cuts: Vec<u32> =
+            (0..=workers as u64).map(|worker| (u64::from(shards) * worker / workers as u64) as u32).collect();
+        let find_nearest = |cut: u32| {
+            let after = cuts.partition_point(|other| *other < cut);
+            let before = cuts[after.saturating_sub(1)];
+            if cut - before < cuts[after] - cut { before } else { cuts[after] }
+        };
+        let largest_share = even_cuts.windows(2).map(|share| find_nearest(share[1]) - find_nearest(share[0])).max().unwrap_or(0);
+        let is_uneven = (units < EVEN_UNITS_PER_WORKER * workers && !units.is_multiple_of(workers))
+            || largest_share as usize * workers * EVEN_UNITS_PER_WORKER > shards as usize * (EVEN_UNITS_PER_WORKER + 1);
         if !is_uneven || (shards as usize) < MIN_EVEN_SHARDS * workers {
             return cuts;
         }
-        let even_cuts = (1..workers as u64).map(|worker| (u64::from(shards) * worker / workers as u64) as u32);
         return cuts.into_iter().chain(even_cuts).collect::<BTreeSet<_>>().into_iter().collect();
     }
     let divide = |unit: &[u32]| {
@@ -196,6 +207,8 @@ mod tests {
         assert_eq!(divide_units(vec![0, 16, 32], 2), [0, 16, 32]);
         assert_eq!(divide_units(vec![0, 4, 8, 12], 2), [0, 4, 6, 8, 12]);
         assert_eq!(divide_units(vec![0, 2, 4, 6], 2), [0, 2, 4, 6], "small shares are left uneven");
+        assert_eq!(divide_units(vec![0, 46, 47], 2), [0, 23, 46, 47]);
+        assert_eq!(divide_units(vec![0, 16, 32, 48, 60], 4), [0, 16, 32, 48, 60], "a slightly shorter unit changes nothing");
         assert_eq!(divide_units(vec![0, 16], 2), [0, 8, 16]);
         assert_eq!(divide_units(vec![0, 15, 20], 4), [0, 5, 10, 15, 20]);
         assert_eq!(divide_units(vec![0, 3], 4), [0, 3], "a piece has at least two shards");

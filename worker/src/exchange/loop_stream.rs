@@ -64,7 +64,7 @@ impl LoopStream {
         let mut connection = match connection {
             Some(connection) => connection,
             // Connecting is rare, and its large future would otherwise be copied for every message.
-            None => Box::pin(self.open(peers)).await?,
+            None => Box::pin(self.open(peers)).await.inspect_err(|_| peers.close_loop_connections(self.sender))?,
         };
         let part = read_until(&mut connection, LoopSignal::Unspecified).await?;
         if part.error_code != 0 {

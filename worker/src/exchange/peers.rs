@@ -92,6 +92,14 @@ impl PeerDirectory {
         }
     }
 
+    /// Closes the idle connections to a worker. If one has died silently, the others have probably too, and each would
+    /// take a timeout to find out.
+    pub(super) fn close_loop_connections(&self, worker: u64) {
+        if let Some(peer) = self.find(worker) {
+            lock(&peer.loop_connections).clear();
+        }
+    }
+
     /// Fetches pieces of a worker's partials, and opens the stream for them if there is none.
     pub(crate) async fn fetch_partials(&self, worker: u64, request: v1::FetchPartialsRequest) -> Result<FetchedPieces, Status> {
         let peer = self.find_member(worker)?;
