@@ -106,6 +106,38 @@ class History(ChangeCase):
         self.assertEqual(len(list(path.glob("*.parquet"))), 1)
         self.assertGreaterEqual(list_log_versions(path)[0], 14)
 
+    def test_vacuum_removes_no_more_of_the_log_than_its_dry_run_although_it_writes_a_checkpoint(self):
+        path = self.write_versions("dry", 2)
+        self.train(path, 1)
+        self.set_properties(path, NO_FILE_RETENTION, NO_LOG_RETENTION, "delta.checkpointInterval = 3")
+        self.assertNotIn("dry@1", self.vacuum(path, "DRY RUN") + self.vacuum(path))
+        self.assertEqual(list_log_versions(path), [0, 1, 2, 3])
+
+    def test_the_log_keeps_the_tombstone_of_a_file_that_only_it_identifies(self):
+        path = self.write_versions("renamed", 1)
+        (file,) = path.glob("*.parquet")
+        commit = path / f"_delta_log/{0:020}.json"
+        commit.write_text(commit.read_text().replace(file.name, "20260101_export.parquet"))
+        renamed = file.rename(path / "20260101_export.parquet")
+        self.set_properties(path, NO_LOG_RETENTION, "delta.checkpointInterval = 1")
+        self.sql("INSERT OVERWRITE t VALUES (1, 2); INSERT INTO t VALUES (3, 4); VACUUM t", t=path)
+        self.set_properties(path, NO_FILE_RETENTION)
+        self.sql("INSERT INTO t VALUES (5, 6); VACUUM t", t=path)
+        self.assertFalse(renamed.exists())
+        self.assertGreaterEqual(list_log_versions(path)[0], 5)
+
+    def test_an_unreadable_model_stops_vacuum_only_if_the_table_keeps_versions(self):
+        path = self.write_versions("unknown", 2)
+        record = self.cluster.root / "store/models/damaged/000001.json"
+        record.parent.mkdir(parents=True)
+        record.write_text("{")
+        self.addCleanup(record.unlink)
+        self.assertRegex(self.vacuum(path), "cannot tell which models .*damaged")
+        self.set_properties(path, "sheaf.keepModelVersions = true")
+        self.assertIn("registry cannot be read", self.sql("VACUUM t", t=path, code=2))
+        typo = "ALTER TABLE t SET TBLPROPERTIES (sheaf.keepModelVersion = true)"
+        self.assertIn("not supported", self.sql(typo, t=path, code=2))
+
     def test_a_checkpoint_keeps_1000_jobs_and_all_applications(self):
         path = self.folder / "busy"
         write_deltalake(path, pa.table({"id": [0], "v": [0.0]}))

@@ -25,8 +25,7 @@ use sheaf_table_spec::{FileSelection, TableSpec};
 use crate::execution_context::ExecutionContext;
 use pruning::FilePruner;
 pub use pruning::{PruningQuery, QueryResultUse, open_for_query};
-use row_need::RowNeed;
-pub use row_need::answer_count;
+pub use row_need::{RowNeed, adapt_to_need};
 
 /// Finds, pins and opens all files of a table.
 pub async fn open_table(context: InferenceContext<'_>, table: &TableSpec) -> Result<OpenTable, DataError> {
@@ -100,6 +99,9 @@ async fn open_files(
             && let Some(need) = Box::pin(pruner.find_row_need(context.stores, &snapshot)).await
         {
             counted_rows = keep_needed_files(&mut snapshot.files, need);
+            if need != RowNeed::Count || counted_rows.is_some() {
+                pruner.report_need(need);
+            }
         } else if let Some(FileSelection::Listed(locations)) = &table.file_selection {
             keep_listed_files(&mut snapshot.files, locations, |file| &file.location)?;
         } else if let Some(pruner) = pruner.filter(|_| snapshot.statistics.is_some()) {

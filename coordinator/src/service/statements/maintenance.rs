@@ -38,30 +38,34 @@ pub(super) async fn list_expired_files(
     location: &str,
     retention: Option<Duration>,
 ) -> Result<(Vec<String>, Vec<String>), ExecutionError> {
-    let options = describe_vacuum(runner, retention).await?;
+    let options = describe_vacuum(runner, retention).await;
     let plan = Box::pin(plan_vacuum(&runner.context.execution.stores, location, &options)).await?;
     let remedy = format!("; to keep such versions, set the table property `{KEEP_MODEL_VERSIONS}` to true");
-    let warnings = describe_lost_versions(&plan, "would remove", &remedy);
+    let warnings = describe_lost_versions(&options, &plan, "would remove", &remedy);
     Ok((plan.files.into_iter().map(|file| file.location).chain(plan.log_files).collect(), warnings))
 }
 
-async fn describe_vacuum(runner: &StatementRunner<'_>, retention: Option<Duration>) -> Result<VacuumOptions, ExecutionError> {
+async fn describe_vacuum(runner: &StatementRunner<'_>, retention: Option<Duration>) -> VacuumOptions {
+    let records = runner.context.registry.list().await;
+    let registry_error = records.as_ref().err().map(ToString::to_string);
     let mut models = Vec::new();
-    for record in runner.context.registry.list().await? {
+    for record in records.into_iter().flatten() {
         let name = format!("{}@{}", record.name.unwrap_or_default(), record.version.unwrap_or_default());
         models.extend(record.result.table_versions.into_values().map(|version| (name.clone(), version)));
     }
     // A job may read one version under several names.
     models.dedup();
     let may_be_short = runner.settings.delta.as_ref().is_some_and(|delta| delta.allows_short_retention);
-    Ok(VacuumOptions { retention, may_be_short, models })
+    VacuumOptions { retention, may_be_short, models, registry_error }
 }
 
-fn describe_lost_versions(plan: &VacuumPlan, verb: &str, remedy: &str) -> Vec<String> {
+fn describe_lost_versions(options: &VacuumOptions, plan: &VacuumPlan, verb: &str, remedy: &str) -> Vec<String> {
     let describe = |(version, models): (&u64, &Vec<String>)| {
         format!("VACUUM {verb} version {version} of the table, which is needed to reproduce {}{remedy}", models.join(", "))
     };
-    plan.lost_versions.iter().map(describe).collect()
+    let unknown =
+        options.registry_error.iter().map(|cause| format!("VACUUM cannot tell which models need the table's versions: {cause}"));
+    plan.lost_versions.iter().map(describe).chain(unknown).collect()
 }
 
 pub(super) async fn maintain(
@@ -103,10 +107,10 @@ pub(super) async fn maintain(
             Box::pin(restore(stores, &location, commit, VersionSelector::AsOf { millis })).await?;
         }
         TableMaintenance::Vacuum(retention) => {
-            let options = describe_vacuum(runner, *retention).await?;
+            let options = describe_vacuum(runner, *retention).await;
             let plan = Box::pin(vacuum_table(stores, &location, commit, &options)).await?;
             let remedy = format!("; to keep such versions in future, set the table property `{KEEP_MODEL_VERSIONS}` to true");
-            return Ok(StatementOutcome::Done(describe_lost_versions(&plan, "has removed", &remedy)));
+            return Ok(StatementOutcome::Done(describe_lost_versions(&options, &plan, "has removed", &remedy)));
         }
     }
     Ok(StatementOutcome::Done(Vec::new()))

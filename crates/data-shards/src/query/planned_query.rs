@@ -1,6 +1,6 @@
 //! Planning of ad-hoc queries, shared by local and distributed execution.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::Schema;
 use datafusion::execution::SessionState;
@@ -52,14 +52,13 @@ impl AdhocQueryPlan {
             let mut request = request.clone();
             time_travel::expand(&mut request.tables, vec![&mut request.sql], &request.params, path)?;
             let request = &request;
-            let shown = QueryResultUse::Shown(request.row_limit);
-            let result = Self::plan_once(session, execution, request, &request.tables, shown, path).await;
+            let result = Self::plan_once(session, execution, request, &request.tables, /* uses_row_counts */ true, path).await;
             // If planning fails, retry with the legacy rules for reading text tables, so that older queries keep
             // working.
             let (Err(DataError::Job(_)), Some(tables)) = (&result, read_options::with_legacy_csv_rules(&request.tables)) else {
                 return result;
             };
-            match Self::plan_once(session, execution, request, &tables, shown, path).await {
+            match Self::plan_once(session, execution, request, &tables, /* uses_row_counts */ true, path).await {
                 Ok(mut fallback) => {
                     fallback.query.warnings.push(LEGACY_CSV_RULES_WARNING.to_owned());
                     Ok(fallback)
@@ -75,7 +74,7 @@ impl AdhocQueryPlan {
         execution: &ExecutionContext,
         request: &QueryRequest,
         tables: &[TableSpec],
-        result_use: QueryResultUse,
+        uses_row_counts: bool,
         path: &str,
     ) -> Result<Self, DataError> {
         let statement = SqlQuery::decode(&request.sql);
@@ -85,6 +84,12 @@ impl AdhocQueryPlan {
         let views: Vec<_> = tables.iter().filter_map(to_sql_view).collect();
         let (mentioned_tables, other_tables): (Vec<&TableSpec>, _) =
             tables.iter().filter(|table| table.sql.is_none()).partition(|table| is_mentioned(&table.name, &statement, &views));
+        let need = OnceLock::new();
+        let result_use = if uses_row_counts {
+            QueryResultUse::Shown { row_limit: request.row_limit, need: &need }
+        } else {
+            QueryResultUse::AllFiles
+        };
         let pruning_query = PruningQuery {
             sql: &statement,
             views: &views,
@@ -114,14 +119,16 @@ impl AdhocQueryPlan {
             frontend::plan_ad_hoc_query(session, &sql_tables, &views, &statement, &request.params, request.now_ns, path).await?;
         let logical = deadline::optimize(session, &with_limit(&query, request.row_limit)?);
         let mut logical = logical.map_err(|e| to_data_error(&e))?;
-        if let Some((_, counted)) = opened.iter().find(|(_, table)| table.files.is_empty() && table.rows() > 0) {
-            logical = match open_table::answer_count(logical, counted.rows()).map_err(|e| to_data_error(&e))? {
-                Some(answered) => answered,
-                None if matches!(result_use, QueryResultUse::AllFiles) => {
-                    return Err(DataError::internal(path, "a table has no files"));
-                }
+        if let Some(need) = need.get() {
+            let counted = opened.iter().find(|(_, table)| table.files.is_empty() && table.rows() > 0);
+            let rows = counted.map_or(0, |(_, table)| table.rows());
+            logical = match open_table::adapt_to_need(logical, *need, rows).map_err(|e| to_data_error(&e))? {
+                Some(adapted) => adapted,
                 None => {
-                    return Box::pin(Self::plan_once(session, execution, request, tables, QueryResultUse::AllFiles, path)).await;
+                    return Box::pin(Self::plan_once(
+                        session, execution, request, tables, /* uses_row_counts */ false, path,
+                    ))
+                    .await;
                 }
             };
         }

@@ -7,7 +7,7 @@
 //! are also skipped by the statistics in its metadata, which alone determines its schema.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{DataType, Field, Schema};
 use async_trait::async_trait;
@@ -66,16 +66,21 @@ pub struct PruningQuery<'q> {
     /// Tables that are also read outside this query, and so must not be pruned.
     pub unpruned_tables: Vec<String>,
     /// The use of the result.
-    pub result_use: QueryResultUse,
+    pub result_use: QueryResultUse<'q>,
 }
 
 /// The use of a query's result, which decides whether a table's row counts may stand in for its files.
 #[derive(Debug, Clone, Copy)]
-pub enum QueryResultUse {
+pub enum QueryResultUse<'q> {
     /// The tables must have the files of all matching rows, as those of a job do.
     AllFiles,
-    /// The caller shows at most this many rows. It calls [`super::answer_count`] for a table that has rows but no files.
-    Shown(Option<u64>),
+    /// The caller shows at most `row_limit` rows. If a table sets `need`, the caller must call [`super::adapt_to_need`].
+    Shown {
+        /// The number of rows that are shown.
+        row_limit: Option<u64>,
+        /// The only rows for which a table was opened.
+        need: &'q OnceLock<RowNeed>,
+    },
 }
 
 /// Open tables with their names.
@@ -283,7 +288,8 @@ impl<'q> FilePruner<'q> {
 
     /// Returns what the query needs of a table, if it reads no other one and needs only some rows.
     pub(super) async fn find_row_need(&self, stores: &StoreRegistry, snapshot: &TableSnapshot) -> Option<RowNeed> {
-        let PruningQuery { sql, views, params, now_ns, result_use: QueryResultUse::Shown(row_limit), .. } = *self.query else {
+        let PruningQuery { sql, views, params, now_ns, result_use: QueryResultUse::Shown { row_limit, .. }, .. } = *self.query
+        else {
             return None;
         };
         // The words only save the planning of queries that certainly need more.
@@ -301,6 +307,13 @@ impl<'q> FilePruner<'q> {
             plan = plan.limit(0, Some(rows)).ok()?;
         }
         RowNeed::find(&deadline::optimize(&session, &plan.build().ok()?).ok()?)
+    }
+
+    /// Tells the caller that the table has only the files for `applied`.
+    pub(super) fn report_need(&self, applied: RowNeed) {
+        if let QueryResultUse::Shown { need, .. } = self.query.result_use {
+            need.get_or_init(|| applied);
+        }
     }
 
     /// Returns the files whose statistics allow a row that meets the probe's predicate, or `None` if they cannot decide it.

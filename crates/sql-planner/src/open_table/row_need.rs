@@ -10,7 +10,7 @@ use datafusion::prelude::lit;
 
 /// What a query needs of its only table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RowNeed {
+pub enum RowNeed {
     /// The number of rows.
     Count,
     /// This many of the first rows.
@@ -58,9 +58,9 @@ fn is_plain_count(aggregate: &Aggregate) -> bool {
     reads_all_rows && aggregate.group_expr.is_empty() && aggregate.aggr_expr.iter().all(counts_rows)
 }
 
-/// Replaces the count of a plan that needs only the number of its table's rows. Returns `None` if it needs more.
-pub fn answer_count(plan: LogicalPlan, rows: u64) -> Result<Option<LogicalPlan>> {
-    if RowNeed::find(&plan) != Some(RowNeed::Count) {
+/// Adapts an optimized plan to a table of `rows` rows that was opened for `need`. Returns `None` if the plan needs more.
+pub fn adapt_to_need(plan: LogicalPlan, need: RowNeed, rows: u64) -> Result<Option<LogicalPlan>> {
+    if RowNeed::find(&plan) != Some(need) {
         return Ok(None);
     }
     let replace = |node: LogicalPlan| {

@@ -10,9 +10,15 @@ use sheaf_data_storage::stores::{ObjectEntry, StoreRegistry};
 use super::properties::find_log_retention;
 use super::write::{require_table, with_version};
 
+/// The most by which the store's time of a commit is assumed to precede the time in its actions.
+const CLOCK_MARGIN_MS: i64 = 60_000;
+
 /// Returns the oldest version that must stay readable, unless all must. `entries` are the table's files, sorted by name.
-pub(super) fn find_oldest_retained(snapshot: &Snapshot, entries: &[ObjectEntry], now_ms: i64) -> Option<u64> {
-    let cutoff_ms = now_ms.checked_sub(i64::try_from(find_log_retention(snapshot)?.as_millis()).ok()?)?;
+/// The commits from `needed_ms` on stay in any case.
+pub(super) fn find_oldest_retained(snapshot: &Snapshot, entries: &[ObjectEntry], now_ms: i64, needed_ms: i64) -> Option<u64> {
+    let cutoff_ms = now_ms
+        .checked_sub(i64::try_from(find_log_retention(snapshot)?.as_millis()).ok()?)?
+        .min(needed_ms.saturating_sub(CLOCK_MARGIN_MS));
     let parse_commit = |entry: &ObjectEntry| -> Option<(u64, i64)> {
         Some((entry.name.strip_prefix("_delta_log/")?.strip_suffix(".json")?.parse().ok()?, entry.modified_ms))
     };

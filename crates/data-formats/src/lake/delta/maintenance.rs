@@ -24,7 +24,7 @@ use super::log::{DeltaDataFile, WRITER_TAG};
 use super::properties::{PropertyChanges, normalize};
 use super::replay_cache::active_files;
 use super::transactions::committed_rows;
-use super::vacuum::{VacuumOptions, VacuumPlan, delete_files, find_last_uses, plan_vacuum};
+use super::vacuum::{VacuumOptions, VacuumPlan, delete_files, find_last_uses, plan_until, plan_vacuum};
 use super::versions::{load_snapshot, locate_objects};
 use super::write::{NextVersion, WriteError, commit_version, require_table};
 
@@ -85,8 +85,8 @@ pub async fn vacuum_table(
     let horizon = plan.files.iter().filter_map(|file| file.removed_ms).max();
     if let Some(horizon_ms) = horizon {
         commit_horizon(stores, table_dir, options, horizon_ms).await?;
-        // Some files may have been restored before that commit.
-        plan = plan_vacuum(stores, table_dir, vacuum).await?;
+        // Some files may have been restored before that commit. Its checkpoint must not expire more than a dry run has shown.
+        plan = plan_until(stores, table_dir, vacuum, plan.log_start).await?;
         plan.files.retain(|file| file.removed_ms.is_none_or(|time_ms| time_ms <= horizon_ms));
     }
     delete_files(stores, plan.files.iter().map(|file| file.location.clone()).collect()).await?;

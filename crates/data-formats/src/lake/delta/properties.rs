@@ -114,7 +114,8 @@ impl PropertyKind {
 pub fn normalize(changes: &PropertyChanges) -> Result<PropertyChanges, JobError> {
     let mut normalized = PropertyChanges::new();
     for (key, value) in changes {
-        if !key.to_lowercase().starts_with("delta.") && !key.eq_ignore_ascii_case(KEEP_MODEL_VERSIONS) {
+        // A misspelling of Sheaf's own property would silently keep nothing.
+        if !["delta.", "sheaf.keep"].iter().any(|prefix| key.to_lowercase().starts_with(prefix)) {
             normalized.insert(key.clone(), value.clone());
             continue;
         }

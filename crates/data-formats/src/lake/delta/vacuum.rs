@@ -56,6 +56,8 @@ pub struct VacuumOptions {
     pub may_be_short: bool,
     /// The names of the registry's model versions, each with a version of any table that it was trained on.
     pub models: Vec<(String, TableVersion)>,
+    /// The reason why the models are unknown, if they are.
+    pub registry_error: Option<String>,
 }
 
 /// The effect of `VACUUM`.
@@ -67,21 +69,48 @@ pub struct VacuumPlan {
     pub log_files: Vec<String>,
     /// The models whose versions of the table can no longer be read afterwards, by those versions.
     pub lost_versions: BTreeMap<u64, Vec<String>>,
+    /// The first version whose log files stay.
+    pub(super) log_start: u64,
+}
+
+/// The data files that a table has not needed for the retention period.
+struct ExpiredData {
+    /// The latest version.
+    snapshot: SnapshotRef,
+    files: Vec<ExpiredFile>,
+    /// The time of the first tombstone whose file stays for now, and would never be deleted without it.
+    log_needed_ms: i64,
 }
 
 /// Returns what `VACUUM` would delete now.
 pub async fn plan_vacuum(stores: &StoreRegistry, table_dir: &str, options: &VacuumOptions) -> Result<VacuumPlan, DataError> {
+    plan_until(stores, table_dir, options, u64::MAX).await
+}
+
+/// Like [`plan_vacuum`], but keeps at least the log from the version `max_log_start` on.
+pub(super) async fn plan_until(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    options: &VacuumOptions,
+    max_log_start: u64,
+) -> Result<VacuumPlan, DataError> {
     let stores = &stores.without_read_cache();
     let root = stores.canonical(table_dir)?;
     let now_ms = Utc::now().timestamp_millis();
     // The log is read second, so that it has every commit that was complete during the listing.
     let entries: Arc<[ObjectEntry]> = stores.list_entries(&root).await?.into();
-    let (snapshot, mut files) = list_expired_files(stores, &root, options, Arc::clone(&entries), now_ms).await?;
-    let mut log_start = match find_oldest_retained(&snapshot, &entries, now_ms) {
-        Some(version) => find_log_start(stores, &root, version).await?,
+    let ExpiredData { snapshot, mut files, log_needed_ms } =
+        list_expired_files(stores, &root, options, Arc::clone(&entries), now_ms).await?;
+    let mut log_start = match find_oldest_retained(&snapshot, &entries, now_ms, log_needed_ms).filter(|_| max_log_start > 0) {
+        Some(version) => find_log_start(stores, &root, version.min(max_log_start)).await?,
         None => 0,
     };
 
+    let keeps_models = read_flag(&snapshot, KEEP_MODEL_VERSIONS) == Some(true);
+    if let Some(cause) = options.registry_error.as_ref().filter(|_| keeps_models) {
+        let error = JobError::at("", format!("the table keeps the versions of models, but the registry cannot be read: {cause}"));
+        return Err(error.hint("repair or remove that record").into());
+    }
     let mut models: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for (model, table) in &options.models {
         let version = table.version.filter(|_| table.table_id == snapshot.table_configuration().metadata().id());
@@ -94,7 +123,7 @@ pub async fn plan_vacuum(stores: &StoreRegistry, table_dir: &str, options: &Vacu
     let mut lost_versions = BTreeMap::new();
     for (version, models) in models {
         let needed = list_needed_files(stores, &root, version).await?;
-        if read_flag(&snapshot, KEEP_MODEL_VERSIONS) == Some(true) {
+        if keeps_models {
             files.retain(|file| !needed.contains(&file.location));
             if version < log_start {
                 log_start = find_log_start(stores, &root, version).await?;
@@ -107,7 +136,7 @@ pub async fn plan_vacuum(stores: &StoreRegistry, table_dir: &str, options: &Vacu
     let is_expired =
         |name: &&String| name.strip_prefix("_delta_log/").and_then(parse_version).is_some_and(|version| version < log_start);
     let log_files = entries.iter().map(|entry| &entry.name).filter(is_expired).map(|name| format!("{root}/{name}")).collect();
-    Ok(VacuumPlan { files, log_files, lost_versions })
+    Ok(VacuumPlan { files, log_files, lost_versions, log_start })
 }
 
 /// Returns the canonical locations of the files of a version.
@@ -125,14 +154,14 @@ async fn list_needed_files(stores: &StoreRegistry, root: &str, version: u64) -> 
     .await
 }
 
-/// Returns the latest version, and the data files among `entries` that it has not needed for the retention period.
+/// Finds the expired data files among `entries`.
 async fn list_expired_files(
     stores: &StoreRegistry,
     root: &str,
     options: &VacuumOptions,
     entries: Arc<[ObjectEntry]>,
     now_ms: i64,
-) -> Result<(SnapshotRef, Vec<ExpiredFile>), DataError> {
+) -> Result<ExpiredData, DataError> {
     let (log_stores, table_dir, root) = (stores.clone(), root, root.to_owned());
     let VacuumOptions { retention, may_be_short, .. } = *options;
     with_table(stores, table_dir, move |table, engine| {
@@ -145,7 +174,7 @@ async fn list_expired_files(
         };
         let reserved: HashSet<&str> = entries.iter().filter_map(|entry| find_reserved_directory(&entry.name)).collect();
 
-        let mut expired = Vec::new();
+        let (mut expired, mut log_needed_ms) = (Vec::new(), i64::MAX);
         for ObjectEntry { name, modified_ms, .. } in entries.iter() {
             let location = format!("{root}/{name}");
             let removed_ms = last_uses.get(&location).copied();
@@ -155,12 +184,15 @@ async fn list_expired_files(
             };
             let is_reserved =
                 name.starts_with("_delta_log/") || name.match_indices('/').any(|(end, _)| reserved.contains(&name[..end]));
+            if !is_expired && !is_data_file(name) {
+                log_needed_ms = log_needed_ms.min(removed_ms.unwrap_or(i64::MAX));
+            }
             // Deleting a link would delete its target.
             if is_expired && !is_reserved && log_stores.canonical(&location).is_ok_and(|target| target == location) {
                 expired.push(ExpiredFile { location, removed_ms });
             }
         }
-        Ok((snapshot, expired))
+        Ok(ExpiredData { snapshot, files: expired, log_needed_ms })
     })
     .await
 }
