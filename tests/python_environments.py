@@ -42,7 +42,7 @@ PACKAGES = {
     # The tests of the providers. The mock of AWS uses the internals of these versions of moto and botocore.
     "cloud": "moto[ec2,s3,ssm]==5.2.7 boto3==1.45.11 botocore==1.45.11 flask flask-cors pyyaml requests",
     # The reference for Iceberg tables, a client that reads them, and the peers for requests to an object store.
-    "iceberg": "pyiceberg[sql-sqlite,pyiceberg-core] fastavro boto3 pyspark-client deltalake duckdb polars",
+    "iceberg": "pyiceberg[sql-sqlite,pyiceberg-core] fastavro boto3 pyspark-client deltalake polars",
     # DuckDB checks that its makers have signed the extension, which exists only for this version.
     "delta_readers": "duckdb==1.5.5 duckdb-extension-delta==1.5.5 deltalake==1.7.0 pyarrow",
     "kubernetes": "numpy pyarrow pyyaml requests",
