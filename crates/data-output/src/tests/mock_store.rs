@@ -32,6 +32,8 @@ pub struct StoreState {
     pub uploads: HashMap<String, HashMap<String, Vec<u8>>>,
     /// The number of requests so far.
     pub requests: usize,
+    /// The number of uploads so far, which is the ID of the last one.
+    started_uploads: usize,
     /// The faults of future requests, by their number.
     pub faults: BTreeMap<usize, RequestFault>,
     pub ignores_conditions: bool,
@@ -145,12 +147,13 @@ impl StoreState {
                 .get(key)
                 .map_or(reply(404, ""), |(content, version)| (200, format!("ETag: \"{version}\"\r\n"), content.clone())),
             ("POST", ..) if query.contains_key("uploads") => {
-                self.uploads.insert(self.requests.to_string(), HashMap::new());
+                self.started_uploads += 1;
+                self.uploads.insert(self.started_uploads.to_string(), HashMap::new());
                 reply(
                     200,
                     &format!(
                         "<InitiateMultipartUploadResult><UploadId>{}</UploadId></InitiateMultipartUploadResult>",
-                        self.requests
+                        self.started_uploads
                     ),
                 )
             }
