@@ -147,7 +147,7 @@ async fn find_protected_versions(registry: &ModelRegistry, name: &str) -> Result
     Ok(aliased_versions.into_iter().chain(registry.resolve_version(name).await?).collect())
 }
 
-/// What a job's directory says about its state.
+/// The running marker and the GC roots of a job.
 struct JobMarkers {
     running_marker: Option<RunningMarker>,
     has_process_ended: Option<bool>,
@@ -163,7 +163,7 @@ impl JobMarkers {
     }
 }
 
-/// The fate of a job.
+/// The retention decision for a job.
 enum JobVerdict {
     /// These files of its directory are removed.
     Expired(Vec<ObjectEntry>),

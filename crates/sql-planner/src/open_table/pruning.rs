@@ -69,7 +69,7 @@ pub struct PruningQuery<'q> {
     pub result_use: QueryResultUse<'q>,
 }
 
-/// The use of a query's result, which decides whether a table's row counts may stand in for its files.
+/// The use of a query's result, which decides whether row counts from table metadata may replace a scan.
 #[derive(Debug, Clone, Copy)]
 pub enum QueryResultUse<'q> {
     /// The tables must have the files of all matching rows, as those of a job do.
@@ -286,7 +286,7 @@ impl<'q> FilePruner<'q> {
         (needed_files.len() < file_count).then_some(needed_files)
     }
 
-    /// Returns what the query needs of a table, if it reads no other one and needs only some rows.
+    /// Returns the required part of the table, if the query reads no other table and is a plain count or limit.
     pub(super) async fn find_row_need(&self, stores: &StoreRegistry, snapshot: &TableSnapshot) -> Option<RowNeed> {
         let PruningQuery { sql, views, params, now_ns, result_use: QueryResultUse::Shown { row_limit, .. }, .. } = *self.query
         else {

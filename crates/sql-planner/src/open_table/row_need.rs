@@ -8,7 +8,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Aggregate, EmptyRelation, Expr, LogicalPlan, Projection, TableScan};
 use datafusion::prelude::lit;
 
-/// What a query needs of its only table.
+/// The part of a table that a single-table query requires: its row count, or its first rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowNeed {
     /// The number of rows.

@@ -82,7 +82,7 @@ struct ExpiredData {
     log_needed_ms: i64,
 }
 
-/// Returns what `VACUUM` would delete now.
+/// Returns the files that `VACUUM` would delete now.
 pub async fn plan_vacuum(stores: &StoreRegistry, table_dir: &str, options: &VacuumOptions) -> Result<VacuumPlan, DataError> {
     plan_until(stores, table_dir, options, u64::MAX).await
 }
