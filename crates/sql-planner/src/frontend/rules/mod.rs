@@ -81,6 +81,7 @@ pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<Log
         let node =
             intervals::rewrite_sort_keys(node)?.transform_data(|node| rewrite_node_expressions(node, rewrite_expr_semantics))?;
         let node = node
+            .transform_data(decimals::rewrite_join_keys)?
             .transform_data(crate::workarounds::empty_grouping_sets::rewrite)?
             .transform_data(crate::workarounds::null_struct_fields::guard_unnest)?;
         node.transform_data(|node| crate::workarounds::correlated_aggregates::rewrite_lateral(node, subqueries::rewrite))?
