@@ -1,4 +1,4 @@
-"""A large output is uploaded to S3 once, and has the same bytes as in a local directory."""
+"""A large output, or that of one task, is uploaded to S3 once, and has the same bytes as in a local directory."""
 
 import os
 import subprocess
@@ -48,6 +48,13 @@ class OutputUploads(QueryCase):
         self.create_rows(60)
         self.assertLess(self.upload("groups", GROUPS), 1.1)
         found = pq.read_table(self.bucket / "data/groups").sort_by("id")
+        self.assertTrue(found.equals(pq.read_table(self.folder / "rows.parquet").cast(found.schema)))
+
+    def test_the_output_of_one_task_is_uploaded_once_without_copies(self):
+        self.create_rows(2)
+        self.server.bucket.allows_copies = False
+        self.assertLess(self.upload("small", "SELECT * FROM t"), 1.1)
+        found = pq.read_table(self.bucket / "data/small").sort_by("id")
         self.assertTrue(found.equals(pq.read_table(self.folder / "rows.parquet").cast(found.schema)))
 
     def test_refused_copies_give_the_same_files_in_full_tier(self):

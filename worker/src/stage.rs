@@ -31,7 +31,9 @@ use sheaf_data_features::fitted::blobs::BlobLocations;
 use sheaf_data_features::reader::ShardReader;
 use sheaf_data_features::score::output_rows::CompiledRows;
 use sheaf_data_features::stage_spec::{StageSpecification, TaskOutput, encode_outputs, merge_outputs};
-use sheaf_data_output::files::{FileAssembler, FileDestination, FragmentTarget, ROW_GROUP_BYTES};
+use sheaf_data_output::files::{
+    FileAssembler, FileDestination, FragmentTarget, LocalFragments, ROW_GROUP_BYTES, StagingLocation,
+};
 use sheaf_data_shards::content_ids::{ContentIds, PrefixCounts, WORKING_BYTES_PER_ROW};
 use sheaf_data_shards::paged_file_list::StageDataset;
 use sheaf_data_shards::sink::materialize;
@@ -77,8 +79,15 @@ enum StageKind {
     FindDuplicates { ids: ContentIds, prefix_counts: Vec<PrefixCounts> },
     /// Writes the prepared rows to the directory `area`, which belongs to the job, in a single task.
     Materialize { dataset: StageDataset, area: String },
-    /// Transforms each chunk of shards, and writes the rows if there is a destination `to`.
-    Write { reader: ShardReader, rows: CompiledRows, chunks: Vec<u32>, to: Option<Box<FragmentTarget>> },
+    /// Transforms each chunk of shards, and writes the rows if there is a destination `to`. With `staging`, the task
+    /// also assembles the files.
+    Write {
+        reader: ShardReader,
+        rows: CompiledRows,
+        chunks: Vec<u32>,
+        to: Option<Box<FragmentTarget>>,
+        staging: Option<Box<FileDestination>>,
+    },
     /// Concatenates fragments into the files of an output.
     AssembleFiles { assembler: Box<FileAssembler>, destination: Box<FileDestination> },
 }
@@ -133,7 +142,7 @@ impl StageRunner {
                     StageKind::Iterative(Arc::new(IterativeStage::open(dataset, *view, program, calls, &resources).await?)),
                 )
             }
-            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, fragments: to, blobs } => {
+            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, fragments: to, staging, blobs } => {
                 if let Some((model, blobs)) = rows.model().zip(blobs) {
                     model.kind().attach_blob_store(&open_blobs(blobs));
                 }
@@ -141,7 +150,10 @@ impl StageRunner {
                 let reader =
                     ShardReader::open_for_output(pages.attach(dataset)?, resources.execution.stores.clone(), &rows).await?;
                 let rows = rows.compile(reader.schema(), &resources.execution.create_session(now_ns))?;
-                (leaf_count, StageKind::Write { reader, rows, chunks, to })
+                let open = |StagingLocation { output_dir, upload_prefix }| {
+                    FileDestination::open(&resources.execution.stores, &output_dir, upload_prefix).map(Box::new)
+                };
+                (leaf_count, StageKind::Write { reader, rows, chunks, to, staging: staging.map(open).transpose()? })
             }
             StageSpecification::AssembleFiles { output, fragment_dir, output_dir, upload_prefix } => {
                 // The worker applies its own store restrictions, whatever the coordinator requests.
@@ -355,15 +367,22 @@ impl StageRunner {
                 let rows = materialized.rows();
                 Ok((serde_json::to_string(&materialized).map_err(ExecutionError::internal)?, (rows, None)))
             }
-            StageKind::Write { reader, rows, chunks, to } => {
+            StageKind::Write { reader, rows, chunks, to, staging } => {
                 let shards = chunks[task as usize]..chunks[task as usize + 1];
                 // Reserve memory for the output as well: the buffer, a row group and its fragment, and one batch.
                 let output_bytes =
                     (to.as_deref().map_or(0, buffer_bytes) + 2 * ROW_GROUP_BYTES).saturating_add(rows.batch_bytes());
                 let bytes = reader.estimate_working_bytes(shards.clone()).await?.saturating_add(output_bytes as u64);
                 let _grant = self.resources.cache.budget().reserve_working(bytes).await;
-                let (output, summary) =
-                    write_chunk(reader, rows, shards, &self.resources.execution.stores, to.as_deref()).await?;
+                let local = to.as_deref().filter(|_| staging.is_some()).map(|to| LocalFragments::new(&to.layout)).transpose()?;
+                let (stores, target) = match &local {
+                    Some(local) => (&local.stores, Some(&local.target)),
+                    None => (&self.resources.execution.stores, to.as_deref()),
+                };
+                let (mut output, summary) = write_chunk(reader, rows, shards, stores, target).await?;
+                if let Some((local, destination)) = local.zip(staging.as_deref()) {
+                    output.files = Box::pin(local.assemble(std::mem::take(&mut output.fragments), destination)).await?;
+                }
                 Ok((serde_json::to_string(&output).map_err(ExecutionError::internal)?, summary))
             }
             StageKind::AssembleFiles { assembler, destination } => {

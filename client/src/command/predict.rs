@@ -339,7 +339,8 @@ async fn predict_in_process(
     let write = async || -> Result<Vec<StagedFile>, ExecutionError> {
         let narrows_timestamps = copies_timestamps(&reader.schema(), &compiled.schema());
         let layout = FileLayout { delta: layout?, narrows_timestamps, ..FileLayout::default() };
-        let target = FragmentTarget { directory: scratch.join("fragments").to_string_lossy().into_owned(), layout };
+        let directory = scratch.join("fragments").to_string_lossy().into_owned();
+        let target = FragmentTarget { directory, layout, is_on_own_disk: true };
         let mut fragments = Vec::new();
         for (index, bounds) in chunk_boundaries.windows(2).enumerate() {
             let (chunk, (row_count, drift_counts)) =
@@ -360,11 +361,7 @@ async fn predict_in_process(
         let assembler =
             FileAssembler::new(&execution.stores, &target.directory, &EncodedOutput { layout: target.layout, fragments });
         let destination = FileDestination::open(&execution.stores, &output.staging_directory(), output.upload_prefix())?;
-        let mut files = Vec::new();
-        for task in 0..assembler.task_count() {
-            files.extend(assembler.assemble(task, &destination).await?);
-        }
-        Ok(files)
+        assembler.assemble_all(&destination).await
     };
     let files = match write().await {
         Ok(files) => files,

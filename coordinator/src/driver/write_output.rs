@@ -8,7 +8,6 @@ use std::sync::Arc;
 use arrow_schema::SchemaRef;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster_scheduler::stage::StagePlan;
-use sheaf_data_features::fitted::skew::SkewCounts;
 use sheaf_data_features::plan::write_scope::WritingJob;
 use sheaf_data_features::reader::ShardReader;
 use sheaf_data_features::score::output_rows::OutputRows;
@@ -16,10 +15,11 @@ use sheaf_data_features::stage_spec::{StageSpecification, decode_outputs};
 use sheaf_data_formats::lake::delta::DeltaLayout;
 use sheaf_data_output as output;
 use sheaf_data_output::files::{
-    EncodedOutput, FileAssembler, FileLayout, FragmentIndex, FragmentTarget, FragmentWriter, copies_timestamps,
+    EncodedOutput, FileAssembler, FileLayout, FragmentTarget, FragmentWriter, StagingLocation, copies_timestamps,
 };
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
+use sheaf_data_storage::stores::is_remote;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job_spec::Job;
 use sheaf_learn_statistics::drift::DriftCounts;
@@ -94,7 +94,7 @@ impl<'a> OutputDestination<'a> {
             files: self.target.options.files.clone().unwrap_or_default(),
             is_single_file: self.target.options.spark.is_some_and(|spark| spark.is_single_file),
         };
-        FragmentTarget { directory: driver.fragment_directory(), layout }
+        FragmentTarget { directory: driver.fragment_directory(), layout, is_on_own_disk: false }
     }
 
     /// Returns the target to which a query writes its rows for this destination.
@@ -216,6 +216,7 @@ async fn write_and_commit(
     driver.effects.replace_staged(Some(output));
 
     let target = destination_spec.to_fragment_target(driver, layout.clone(), narrows_timestamps);
+    let mut files: Vec<output::StagedFile> = Vec::new();
     let (encoded, drift_counts) = match source {
         _ if prepared_rows == 0 => {
             // A Delta table has its schema in its log, and a partition has no directory without rows.
@@ -226,8 +227,11 @@ async fn write_and_commit(
             (Box::new(EncodedOutput { layout: target.layout, fragments }), None)
         }
         OutputSource::Shards(dataset, rows) => {
-            let (fragments, drift_counts) = run_chunks(driver, dataset, rows, Some(Box::new(target.clone()))).await?;
-            (Box::new(EncodedOutput { layout: target.layout, fragments }), drift_counts)
+            let staging = can_skip_upload(dataset, &rows, &target)
+                .then(|| StagingLocation { output_dir: output_dir.clone(), upload_prefix: upload_prefix.clone() });
+            let (written, drift_counts) = run_chunks(driver, dataset, rows, Some(Box::new(target.clone())), staging).await?;
+            files = written.files;
+            (Box::new(EncodedOutput { layout: target.layout, fragments: written.fragments }), drift_counts)
         }
         OutputSource::Encoded(_, encoded) if encoded.layout == target.layout => (encoded, None),
         OutputSource::Encoded(..) => {
@@ -241,7 +245,6 @@ async fn write_and_commit(
     // Each attempt of a task reports its own uploads.
     let plan = StagePlan { is_deterministic: upload_prefix.is_none(), ..StagePlan::tasks(tasks) };
     let spec = StageSpecification::AssembleFiles { output: encoded, fragment_dir: target.directory, output_dir, upload_prefix };
-    let mut files: Vec<output::StagedFile> = Vec::new();
     if tasks > 0 {
         let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
         files.extend(phases::task_outputs::<Vec<output::StagedFile>>(&finished_stage)?.into_iter().flatten());
@@ -272,7 +275,7 @@ pub async fn collect_monitoring_counts(
     dataset: &Dataset,
     rows: OutputRows,
 ) -> Result<DriftCounts, ExecutionError> {
-    let (_, drift_counts) = run_chunks(driver, dataset, rows, None).await?;
+    let (_, drift_counts) = run_chunks(driver, dataset, rows, /* fragments */ None, /* staging */ None).await?;
     drift_counts.ok_or_else(|| ExecutionError::internal("no monitoring counts were collected for the monitored rows"))
 }
 
@@ -281,27 +284,36 @@ fn extract_monitoring_counts(finished_stage: &FinishedStage) -> Result<Option<Dr
     Ok(decode_outputs(bytes)?.into_iter().find_map(|output| output.drift_counts))
 }
 
-/// Has the workers compute the output rows. Returns their fragments if there is a target, and their monitoring counts.
+/// Returns whether one task has all rows of a small output, so that it can assemble them without uploading fragments.
+/// The files of many partitions are uploaded faster by several tasks.
+fn can_skip_upload(dataset: &Dataset, rows: &OutputRows, target: &FragmentTarget) -> bool {
+    let is_one_small_task = plan_chunks(dataset, rows).len() == 2 && dataset.shard_count() <= CHUNK_SHARDS;
+    is_remote(&target.directory) && is_one_small_task && target.layout.partition_columns().is_empty()
+}
+
+/// Has the workers compute the output rows. Returns their fragments or files if there is a target, and their monitoring
+/// counts.
 async fn run_chunks(
     driver: &mut JobDriver,
     dataset: &Dataset,
     rows: OutputRows,
     fragments: Option<Box<FragmentTarget>>,
-) -> Result<(Vec<FragmentIndex>, Option<DriftCounts>), ExecutionError> {
+    staging: Option<StagingLocation>,
+) -> Result<(ChunkOutput, Option<DriftCounts>), ExecutionError> {
     let chunk_bounds = plan_chunks(dataset, &rows);
     // Two attempts may store the same rows in different fragments, because the bytes of Arrow's nulls are undefined.
     let plan = StagePlan { is_deterministic: fragments.is_none(), ..StagePlan::tasks(chunk_bounds.len() as u32 - 1) };
-    let spec = StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds, fragments, blobs: None };
+    let spec = StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds, fragments, staging, blobs: None };
     let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
 
-    let mut fragments = Vec::new();
-    let mut skew = SkewCounts::default();
+    let mut written = ChunkOutput::default();
     for chunk in phases::task_outputs::<ChunkOutput>(&finished_stage)? {
-        fragments.extend(chunk.fragments);
-        skew.merge(chunk.skew);
+        written.fragments.extend(chunk.fragments);
+        written.files.extend(chunk.files);
+        written.skew.merge(chunk.skew);
     }
-    skew.list_warnings().into_iter().for_each(|warning| driver.warn(warning));
-    Ok((fragments, extract_monitoring_counts(&finished_stage)?))
+    written.skew.list_warnings().into_iter().for_each(|warning| driver.warn(warning));
+    Ok((written, extract_monitoring_counts(&finished_stage)?))
 }
 
 /// Returns the schema of the prepared columns that an output reads, and the schema of its rows.

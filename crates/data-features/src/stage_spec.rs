@@ -10,7 +10,7 @@
 mod paging;
 
 use serde::{Deserialize, Serialize};
-use sheaf_data_output::files::{EncodedOutput, FragmentTarget};
+use sheaf_data_output::files::{EncodedOutput, FragmentTarget, StagingLocation};
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::content_ids::{ContentIds, PrefixCounts};
 use sheaf_errors::ExecutionError;
@@ -86,6 +86,9 @@ pub enum StageSpecification {
         chunk_bounds: Vec<u32>,
         /// The location and the format of the fragments. If `None`, the rows are only monitored.
         fragments: Option<Box<FragmentTarget>>,
+        /// The place for the files, if the only task assembles them itself, from fragments on its own disk.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        staging: Option<StagingLocation>,
         /// The locations of blobs. Coordinators of older releases send none.
         #[serde(default)]
         blobs: Option<BlobLocations>,

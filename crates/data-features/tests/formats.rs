@@ -444,7 +444,7 @@ async fn rows_are_added_to_the_partitions_of_a_delta_table() {
     assert!(error.contains("partitioned by `name`, and the new rows have no such column"), "{error}");
     let layout = write::plan_layout(&folder.stores, &lake, rows.schema(), DeltaWriteOptions::default()).await.unwrap();
     let file_layout = FileLayout { delta: Some(layout.clone()), ..FileLayout::default() };
-    let target = FragmentTarget { directory: folder.location("fragments"), layout: file_layout.clone() };
+    let target = FragmentTarget { directory: folder.location("fragments"), layout: file_layout.clone(), is_on_own_disk: false };
     let mut writer = FragmentWriter::new(&folder.stores, &target, rows.schema(), usize::MAX);
     writer.push(&rows.slice(0, 7)).await.unwrap();
     writer.push(&rows.slice(7, 23)).await.unwrap();

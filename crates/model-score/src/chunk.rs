@@ -16,6 +16,7 @@ use sheaf_data_features::encoding::prepared::PreparedShard;
 use sheaf_data_features::fitted::skew::SkewCounts;
 use sheaf_data_features::reader::ShardReader;
 use sheaf_data_features::score::output_rows::CompiledRows;
+use sheaf_data_output::StagedFile;
 use sheaf_data_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::ExecutionError;
@@ -25,10 +26,13 @@ use sheaf_learn_statistics::drift::DriftCounts;
 pub type ChunkSummary = (u64, Option<DriftCounts>);
 
 /// The result of a chunk, which its task sends to the coordinator.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct ChunkOutput {
     /// The encoded rows.
     pub fragments: Vec<FragmentIndex>,
+    /// The files, if the task has assembled its fragments.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<StagedFile>,
     /// The scored values that were probably read differently than in training.
     pub skew: SkewCounts,
 }
@@ -66,7 +70,7 @@ pub async fn write_chunk(
         Some(writer) => writer.finish().await?,
         None => Vec::new(),
     };
-    Ok((ChunkOutput { fragments, skew }, (row_count, drift_counts)))
+    Ok((ChunkOutput { fragments, files: Vec::new(), skew }, (row_count, drift_counts)))
 }
 
 /// Splits a shard into slices of at most `max_rows` rows.

@@ -136,6 +136,15 @@ impl FileAssembler {
         Ok(writer.files)
     }
 
+    /// Runs all tasks, one after another.
+    pub async fn assemble_all(&self, destination: &FileDestination) -> Result<Vec<StagedFile>, ExecutionError> {
+        let mut files = Vec::new();
+        for task in 0..self.task_count() {
+            files.extend(self.assemble(task, destination).await?);
+        }
+        Ok(files)
+    }
+
     /// Returns a piece. If its body can stay in the store, that is returned too, and the piece has zeros in its place.
     async fn read_piece(
         &self,

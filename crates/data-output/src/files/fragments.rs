@@ -34,6 +34,9 @@ pub struct FragmentTarget {
     pub directory: String,
     /// The layout of the final files.
     pub layout: FileLayout,
+    /// Whether the directory is on the disk of this worker instead, so that another worker may succeed if it is full.
+    #[serde(skip)]
+    pub is_on_own_disk: bool,
 }
 
 /// The index of a stored fragment.
@@ -216,7 +219,12 @@ impl<'a> FragmentWriter<'a> {
             index.pieces.push((partition, piece.store(&mut content).map_err(encoding_error)?, output_bytes));
         }
         index.name = format!("{:032x}", xxh3_128(&content));
-        self.stores.put_atomic(&join(&self.target.directory, &index.name), content.into()).await?;
+        match self.stores.put_atomic(&join(&self.target.directory, &index.name), content.into()).await {
+            Err(DataError::Store { action, source, .. }) if self.target.is_on_own_disk => {
+                return Err(DataError::Spill { action, source: source.into() });
+            }
+            written => written?,
+        }
         self.fragments.push(index);
         Ok(())
     }
