@@ -2,12 +2,15 @@
 
 mod scopes;
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sheaf_cluster_consensus::{ConsensusError, ConsensusLog, Leadership};
 use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_cluster_runtime::leader::not_leader_status;
+use sheaf_cluster_scheduler::ShareClaim;
 use sheaf_cluster_scheduler::autoscale::{CPU_SECONDS_PER_ROW, PYTHON_CPU_SECONDS_PER_ROW, ParallelismLimit, WorkloadDemand};
 use sheaf_cluster_scheduler::id::JobId;
 use sheaf_cluster_scheduler::replicated_state::{ClusterLogEntry, LogEntryReply};
@@ -38,6 +41,9 @@ use crate::monitoring::store_health::StoreHealth;
 use crate::plan_cache::JobPlanCache;
 use crate::replicated_state::ReplicatedJobs;
 use crate::stages::merge_pool::MergePool;
+
+/// The most input rows of a short statement.
+const MAX_SHORT_STATEMENT_ROWS: u64 = 1_000_000;
 
 /// The state shared by services and drivers during one leadership term. It is cheap to clone.
 ///
@@ -78,6 +84,8 @@ pub struct CoordinatorContext {
     pub(crate) store_health: StoreHealth,
     /// The usage accounts and the status of the autoscaler.
     pub(crate) fleet: FleetHandle,
+    /// The fair-share weights of the namespaces that do not have the default of 1.
+    pub namespace_weights: Arc<BTreeMap<String, u32>>,
     /// Time between checkpoints.
     pub checkpoint_interval: Duration,
     /// Whether the Raft log outlives the process. It does not in an embedded cluster.
@@ -149,6 +157,9 @@ pub struct AcceptedJobSpec {
     /// The requests that validation has sent to object stores.
     #[serde(default)]
     pub validation_requests: RequestCounts,
+    /// Whether the job completes a SQL statement.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_statement: bool,
 }
 
 impl AcceptedJobSpec {
@@ -173,7 +184,13 @@ impl AcceptedJobSpec {
             unresolved: None,
             table_outputs: Vec::new(),
             validation_requests: RequestCounts::default(),
+            is_statement: false,
         }
+    }
+
+    /// Returns whether the job is a statement that reads so few rows that it needs no job slot.
+    pub fn is_short_statement(&self) -> bool {
+        self.is_statement && self.estimate.rows <= MAX_SHORT_STATEMENT_ROWS && self.python_device.is_none()
     }
 }
 
@@ -219,6 +236,12 @@ impl CoordinatorContext {
     /// Returns a context that plans and runs queries with `execution`.
     pub(crate) fn with_execution(&self, execution: ExecutionContext) -> Self {
         Self { queries: self.queries.with_execution_context(execution.clone()), execution, ..self.clone() }
+    }
+
+    /// Returns the claim of a job or a query to a share of the workers.
+    pub(crate) fn claim_share(&self, namespace: &str, priority: i32) -> ShareClaim {
+        let weight = self.namespace_weights.get(namespace).copied().unwrap_or(1).max(1);
+        ShareClaim { namespace: namespace.to_owned(), weight, priority }
     }
 
     /// Like [`Self::with_execution`], for another handle to the same stores.

@@ -505,7 +505,8 @@ impl EventLoop {
                 let (spec_hash, prepare) = (entry.launch.spec_hash.clone(), to_proto_ranges(prepare));
                 let (stage, token) = (Some((&stage).into()), Some(token.into()));
                 let user_code_scope = entry.launch.user_code_scope.clone();
-                let open = v1::OpenStage { stage, token, work: spec_hash, prepare, user_code_scope };
+                let claim = Some(entry.launch.claim.clone().into());
+                let open = v1::OpenStage { stage, token, work: spec_hash, prepare, user_code_scope, claim };
                 self.send_to_worker(worker, WireCommand::OpenStage(open));
             }
             SchedulerCommand::Note(note) => self.record_scheduling_event(note),

@@ -15,7 +15,6 @@ mod options;
 pub mod resources;
 pub mod session;
 pub mod stage;
-mod threads;
 mod user_code;
 
 pub use crate::error::WorkerError;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use sheaf_cluster_runtime::lanes::{WorkerLane, WorkerLanes};
+use sheaf_cluster_scheduler::ShareClaim;
 use sheaf_errors::ExecutionError;
 use sheaf_model_spec::user_code::{UserCodeRunner, UserCodeScope};
 use sheaf_numeric::simd::SimdLevel;
@@ -22,6 +24,10 @@ pub struct WorkerResources {
     pub execution: ExecutionContext,
     /// The cache of encoded shards.
     pub cache: ShardCache,
+    /// The thread pools of all namespaces.
+    pub lanes: WorkerLanes,
+    /// The lane for which work is charged.
+    pub lane: WorkerLane,
     /// Threads that compute partials.
     pub pool: Arc<rayon::ThreadPool>,
     /// The runtime that reads and encodes shards.
@@ -46,6 +52,12 @@ pub struct WorkerResources {
 }
 
 impl WorkerResources {
+    /// Returns the resources with the threads of a claim.
+    pub(crate) fn in_lane(&self, claim: &ShareClaim) -> std::io::Result<Self> {
+        let lane = self.lanes.open(claim)?;
+        Ok(Self { pool: Arc::clone(&lane.compute), io_runtime: lane.reading.clone(), lane, ..self.clone() })
+    }
+
     /// Returns the resources of a stage that may run Python code in a scope, given as JSON, until it is closed.
     pub(crate) fn with_user_code(&self, scope: &str, closed: CancellationToken) -> Result<Self, ExecutionError> {
         let scope: UserCodeScope = serde_json::from_slice(scope.as_bytes())

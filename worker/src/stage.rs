@@ -299,6 +299,7 @@ impl StageRunner {
         let mut stream = reader.shard_parts(shard_range.clone());
         let mut builder = ShardBuilder::default();
         while let Some(prepared) = stream.next().await {
+            self.resources.lane.pause().await;
             let to_shard_fault = |fault: ExecutionError| ShardFault { shard, fault };
             let (prepared, is_last) = prepared.map_err(|e| to_shard_fault(e.into()))?;
             let encoded = builder.push(view, &prepared, is_last).map_err(|e| to_shard_fault(e.into()))?;
@@ -340,6 +341,7 @@ impl StageRunner {
 
     /// Runs one task, and returns its output as JSON with statistics about the rows that it processed.
     async fn run_task(&self, task: u32) -> Result<(String, ChunkSummary), ExecutionError> {
+        self.resources.lane.pause().await;
         match &self.kind {
             StageKind::Iterative(_) => Err(ExecutionError::internal("an iterative stage has no one-off tasks")),
             StageKind::DescribeEnvironment(environment) => {

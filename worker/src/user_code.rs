@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use sheaf_cluster_runtime::lanes::start_compute_pool;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExecutionError, UserCodeError, truncate_message};
 use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
@@ -24,7 +25,6 @@ use crate::cache::ShardCache;
 use crate::control_client::wrap_report;
 use crate::error::retryable;
 use crate::options::WorkerOptions;
-use crate::threads::start_compute_pool;
 
 /// The interval at which the subprocesses' memory is measured.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(250);

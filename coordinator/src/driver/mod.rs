@@ -59,10 +59,10 @@ use std::time::Instant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_cluster_requests::job_request::JobRequest;
-use sheaf_cluster_scheduler::SchedulerEvent;
 use sheaf_cluster_scheduler::id::{JobId, StageId};
 use sheaf_cluster_scheduler::replicated_state::{CheckpointRecord, ClusterLogEntry, CommitDecision, JobRecord};
 use sheaf_cluster_scheduler::stage::StagePlan;
+use sheaf_cluster_scheduler::{SchedulerEvent, ShareClaim};
 use sheaf_data_features::fitted::blobs::BlobLocations;
 use sheaf_data_features::stage_spec::{StageSpecWriter, StageSpecification};
 use sheaf_data_storage::gc_roots::{RUNNING_FILE, RunningMarker};
@@ -144,6 +144,8 @@ struct JobDriver {
     may_be_repeated: bool,
     /// The job's namespace, whether or not it has been created.
     namespace: String,
+    /// The job's claim to a share of the workers.
+    claim: ShareClaim,
     /// The user to whom the audit log attributes the job's actions.
     submitted_by: Option<String>,
     /// The value of `now()` in this job, in nanoseconds since the Unix epoch.
@@ -205,7 +207,7 @@ impl OpenPhase {
 impl JobDriver {
     /// Marks the job as running, and runs the phases for its kind of request.
     async fn run(
-        context: CoordinatorContext,
+        mut context: CoordinatorContext,
         (job, record): (JobId, JobRecord),
         effects: JobEffects,
         stop_gate: StopGate,
@@ -238,7 +240,10 @@ impl JobDriver {
         let may_train = matches!(&spec.request, JobRequest::Run { job } if !job.only_writes());
         let journal = PhaseJournal::open(&context.documents, record.phases, record.commit_decision.as_ref(), may_train).await?;
         let first_phase = journal.first_phase;
+        let claim = context.claim_share(&record.namespace, record.priority);
+        context.queries = context.queries.with_claim(claim.clone());
         let mut driver = JobDriver {
+            claim,
             may_be_repeated: spec.accepted_epoch != context.epoch || spec.first_job.is_some() || record.started.is_some(),
             context,
             job,
@@ -529,6 +534,7 @@ impl JobDriver {
             plan: plan.with_phase(&phase),
             spec_hash: held_spec.spec.hash.clone(),
             user_code_scope: self.user_code_scope.clone(),
+            claim: self.claim.clone(),
             spec: Arc::new(spec),
             aggregator: aggregator.clone(),
             position,

@@ -76,6 +76,7 @@ pub async fn supervise(
 
 /// Gives the scheduler an unfinished job from the log.
 pub fn queue_job(context: &CoordinatorContext, job: JobId, record: JobRecord) {
+    tokio::spawn(report_short_statement(context.clone(), job.clone(), record.clone()));
     let JobRecord { namespace, priority, deadline, submitted, .. } = record;
     context.events.send(LoopInput::Event(SchedulerEvent::JobQueued {
         job: job.clone(),
@@ -86,6 +87,14 @@ pub fn queue_job(context: &CoordinatorContext, job: JobId, record: JobRecord) {
     }));
     if record.cancel_requested {
         context.events.send(LoopInput::Event(SchedulerEvent::CancelRequested { job }));
+    }
+}
+
+/// Tells the scheduler if a job is a short statement, which only its specification in the store shows.
+async fn report_short_statement(context: CoordinatorContext, job: JobId, record: JobRecord) {
+    // The job's driver reports a specification that cannot be read.
+    if tenancy::load_spec(&context, &record).await.is_ok_and(|spec| spec.is_short_statement()) {
+        context.events.send(LoopInput::Event(SchedulerEvent::ShortStatementFound { job }));
     }
 }
 

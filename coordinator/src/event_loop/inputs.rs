@@ -11,7 +11,7 @@ use bytes::Bytes;
 use sheaf_cluster_scheduler::coverage::ShardBlock;
 use sheaf_cluster_scheduler::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use sheaf_cluster_scheduler::stage::StagePlan;
-use sheaf_cluster_scheduler::{SchedulerEvent, WaitReason};
+use sheaf_cluster_scheduler::{SchedulerEvent, ShareClaim, WaitReason};
 use sheaf_data_features::stage_spec::StageSpecification;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::ProgressMetric;
@@ -242,6 +242,8 @@ pub struct StageLaunch {
     pub spec_hash: String,
     /// The scope of the stage's Python calls as JSON, if the job may make any.
     pub user_code_scope: Option<String>,
+    /// The job's claim to a share of the workers.
+    pub claim: ShareClaim,
     /// The stage specification, which maps a shard to its source rows for error messages.
     pub spec: Arc<StageSpecification>,
     /// The handle to the stage's aggregator thread.

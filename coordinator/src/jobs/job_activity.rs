@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::event_loop::LoopInput;
+use crate::monitoring::query_registry::WAITING_FOR_SLOT;
 use crate::tenancy;
 
 /// The interval between snapshots of an embedded cluster, whose jobs can be followed only through the store.
@@ -88,11 +89,13 @@ pub async fn describe_wait(context: &CoordinatorContext, job: &JobId) -> Result<
     context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
     let is_held = context.fleet.lock().held_jobs.contains_key(job);
     let lacks_workers = context.fleet.lock().lacks_workers;
+    let queries = &context.query_registry;
     let lack_of_workers = match reason.await? {
         Some(reason @ (WaitReason::NoWorkers { .. } | WaitReason::NoCapableWorker(_))) => reason.to_string(),
-        None if is_held || context.query_registry.is_waiting_for_worker(job) => "waiting for a worker".to_owned(),
+        None if is_held || queries.has_query(job, |query| query.waits_for_worker) => "waiting for a worker".to_owned(),
         // The scheduler does not know of a query that has lost its last worker.
         None if lacks_workers => return Ok(context.fleet.describe_wait()),
+        None if queries.has_query(job, |query| query.waits_for_slot()) => return Ok(Some(WAITING_FOR_SLOT.to_owned())),
         other => return Ok(other.map(|reason| reason.to_string())),
     };
     if context.fleet.lock().unsuitable_jobs.contains(job) {

@@ -236,6 +236,7 @@ async fn validate_request(
         accepted_epoch: context.epoch,
         python_device,
         validation_requests: context.execution.stores.meter().read(),
+        is_statement: spec.is_statement,
     })
 }
 
@@ -271,6 +272,9 @@ async fn enqueue(
         crash::crash_point("after-submit-logged");
         let audit_result = tenancy::record_submission(&context, &job, &namespace, &accepted_spec).await;
         if is_new {
+            if accepted_spec.is_short_statement() {
+                context.events.send(LoopInput::Event(SchedulerEvent::ShortStatementFound { job: job.clone() }));
+            }
             let queued = SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted: accepted_at };
             context.events.send(LoopInput::Event(queued));
         } else {

@@ -24,6 +24,9 @@ use crate::monitoring::program_usage::ProgramAction;
 /// The number of finished queries that are retained, separately for ad-hoc queries and job queries.
 const MAX_FINISHED_QUERIES: usize = 100;
 
+/// The wait reason of a query that has tasks, none of which runs.
+pub const WAITING_FOR_SLOT: &str = "waiting for a free task slot on a worker";
+
 /// The number of characters in a query id after the leading `Q`.
 const ID_SUFFIX_LEN: usize = 9;
 
@@ -156,10 +159,10 @@ impl QueryRegistry {
         latest.map(|entry| proto::summarize_stages(entry.progress.snapshot())).unwrap_or_default()
     }
 
-    /// Returns whether a job has a query that cannot be planned until a worker joins.
-    pub fn is_waiting_for_worker(&self, job: &JobId) -> bool {
+    /// Returns whether a job has a running query whose progress satisfies a condition.
+    pub fn has_query(&self, job: &JobId, condition: impl Fn(&QueryProgressSnapshot) -> bool) -> bool {
         let is_owned = |entry: &&QueryEntry| matches!(&entry.owner, QueryOwner::Job(owner) if owner == job);
-        self.lock_entries().iter().filter(is_owned).any(|entry| entry.end.is_none() && entry.progress.snapshot().waits_for_worker)
+        self.lock_entries().iter().filter(is_owned).any(|entry| entry.end.is_none() && condition(&entry.progress.snapshot()))
     }
 
     /// Returns the queries that are running or have ended since the given time.

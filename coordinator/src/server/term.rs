@@ -320,6 +320,7 @@ async fn start_leading(
         metrics,
         store_health,
         fleet,
+        namespace_weights: Arc::new(options.namespace_weights.clone()),
         checkpoint_interval: options.checkpoint_interval,
         is_durable: !options.state_is_scratch,
         cluster_id: options.fleet.autoscale.as_ref().and_then(|autoscale| autoscale.file.id.clone()),

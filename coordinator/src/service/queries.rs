@@ -255,7 +255,8 @@ async fn execute_query(
     let context = &*Box::new(context.with_stores(context.execution.stores.with_meter(RequestMeter::default())));
     let start_time = Instant::now();
     let registration = &responses.registration;
-    let mut runner = context.queries.with_progress_tracker(&registration.progress);
+    let claim = context.claim_share(&query.namespace, /* priority */ 0);
+    let mut runner = context.queries.with_progress_tracker(&registration.progress).with_claim(claim);
     let outcome = match Box::pin(apply_catalog(context, &mut query)).await {
         Ok(Some(StatementOutcome::Refused(status))) => return Err(*status),
         Err(error) if error.errors.is_empty() => return Err(to_status(error)),

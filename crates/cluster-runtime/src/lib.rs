@@ -9,6 +9,7 @@ pub mod compatibility;
 pub mod connect;
 pub mod hold;
 pub mod http_server;
+pub mod lanes;
 pub mod leader;
 pub mod listen;
 pub mod memory;

@@ -63,6 +63,11 @@ pub enum SchedulerEvent {
         /// The submission time on the log's clock.
         submitted: Millis,
     },
+    /// A job is a statement on few rows, which needs none of the cluster's job slots. This may precede `JobQueued`.
+    ShortStatementFound {
+        /// The job.
+        job: JobId,
+    },
     /// A namespace was created or its quota has changed. A new leader sends this before it queues any job.
     QuotasChanged {
         /// Every created namespace, with its maximum number of running jobs if it has one.

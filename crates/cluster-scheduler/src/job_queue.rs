@@ -10,7 +10,8 @@
 //! ```
 //!
 //! The cluster has one *slot* for each job that may run concurrently. A job occupies a slot from `StartJob` until
-//! `JobEnded`, including while it is being stopped.
+//! `JobEnded`, including while it is being stopped. So that long jobs keep no one else waiting, a created namespace can
+//! always run one job, and each namespace has as many slots again for its *short statements*.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,8 @@ pub enum WaitReason {
         /// The namespace's maximum number of running jobs.
         limit: usize,
     },
+    /// The job is a short statement, and this many others of its namespace are running.
+    OtherStatements(usize),
     /// No worker has the features that the job requires.
     NoCapableWorker(WorkerRequirement),
     /// No worker is available for some shards.
@@ -101,6 +104,9 @@ impl fmt::Display for WaitReason {
             }
             WaitReason::NamespaceLimit { namespace, limit } => {
                 write!(f, "waits for namespace {namespace}, which has reached its limit of running jobs ({limit})")
+            }
+            WaitReason::OtherStatements(count) => {
+                write!(f, "waits for its turn: its namespace runs {}", pluralize(*count, "other short statement"))
             }
             WaitReason::NoCapableWorker(requirement) => write!(f, "waits for {requirement}"),
             WaitReason::NoWorkers { stage, shards, draining } => {
@@ -177,6 +183,8 @@ pub(crate) struct JobQueue {
     deadlines: BTreeSet<(Millis, JobId)>,
     used_slots: usize,
     used_slots_by_namespace: BTreeMap<String, usize>,
+    /// The short statements. One may be listed before it is queued.
+    short_statements: BTreeSet<JobId>,
     shares: NamespaceShares,
     /// The created namespaces, each with its quota of running jobs if it has one.
     quotas: BTreeMap<String, Option<usize>>,
@@ -204,13 +212,37 @@ impl JobQueue {
         self.jobs.insert(id, QueueEntry { info, state: QueueState::Queued });
     }
 
-    /// Starts and returns the next eligible job, if fewer than `limit` slots are in use.
+    /// Records that a job is a short statement.
+    pub fn mark_short(&mut self, id: JobId) {
+        self.short_statements.insert(id);
+    }
+
+    /// Returns the number of running short statements by namespace.
+    fn count_short_statements(&self) -> BTreeMap<&str, usize> {
+        let mut counts = BTreeMap::new();
+        for job in self.short_statements.iter().filter_map(|id| self.jobs.get(id)).filter(|job| job.has_slot()) {
+            *counts.entry(job.info.namespace.as_str()).or_default() += 1;
+        }
+        counts
+    }
+
+    /// Starts and returns the next job for which there is a slot, if the cluster has `limit` of them.
     pub fn start_next(&mut self, limit: usize) -> Option<JobId> {
-        if self.used_slots >= limit {
+        let statements = self.count_short_statements();
+        let is_full = self.used_slots - statements.values().sum::<usize>() >= limit;
+        if is_full && self.quotas.is_empty() && self.short_statements.is_empty() {
             return None;
         }
-        let is_below_limit = |id: &&JobId| self.jobs.get(id).is_some_and(|job| self.reached_limit(&job.info.namespace).is_none());
-        let id = self.queued.iter().filter(is_below_limit).min_by_key(|id| self.sort_key(id))?.clone();
+        let can_start = |id: &&JobId| {
+            let Some(namespace) = self.jobs.get(id).map(|job| job.info.namespace.as_str()) else { return false };
+            let own_statements = statements.get(namespace).copied().unwrap_or(0);
+            let has_slot = match self.short_statements.contains(id) {
+                true => own_statements < limit,
+                false => !is_full || (self.quotas.contains_key(namespace) && self.slots_used_by(namespace) == own_statements),
+            };
+            has_slot && self.reached_limit(namespace).is_none()
+        };
+        let id = self.queued.iter().filter(can_start).min_by_key(|id| self.sort_key(id))?.clone();
         self.queued.remove(&id);
         let job = self.jobs.get_mut(&id)?;
         job.state = QueueState::Running;
@@ -275,6 +307,7 @@ impl JobQueue {
 
     /// Removes the job and frees its slot.
     pub fn remove(&mut self, id: &JobId) {
+        self.short_statements.remove(id);
         let Some(job) = self.jobs.remove(id) else { return };
         self.queued.remove(id);
         if let Some(deadline) = job.info.deadline {
@@ -305,14 +338,23 @@ impl JobQueue {
         self.queued.get(id)?;
         let namespace = &self.jobs.get(id)?.info.namespace;
         // Report the namespace's limit only if a slot is free, because then it is the only obstacle.
-        if let Some(limit) = self.reached_limit(namespace).filter(|_| self.used_slots < max_slots) {
+        let statements = self.count_short_statements();
+        let is_short = self.short_statements.contains(id);
+        let has_free_slot = is_short || self.used_slots - statements.values().sum::<usize>() < max_slots;
+        if let Some(limit) = self.reached_limit(namespace).filter(|_| has_free_slot) {
             return Some(WaitReason::NamespaceLimit { namespace: namespace.clone(), limit });
+        }
+        if is_short {
+            return Some(WaitReason::OtherStatements(statements.get(namespace.as_str()).copied().unwrap_or(0)));
         }
         let mut ahead = self.queued_jobs();
         ahead.truncate(ahead.iter().position(|other| other == id)?);
         // A job whose namespace is at its limit cannot start first, even if it is earlier in the queue.
         ahead.retain(|other| self.jobs.get(other).is_some_and(|job| self.reached_limit(&job.info.namespace).is_none()));
         let mut running = self.running_jobs();
+        for jobs in [&mut ahead, &mut running] {
+            jobs.retain(|other| !self.short_statements.contains(other));
+        }
         // The users of a created namespace must not learn about other jobs. A partial list of the jobs that occupy the
         // slots would be misleading, so it is left out.
         if self.quotas.contains_key(namespace) {
@@ -399,9 +441,39 @@ mod tests {
     fn wait_reason_in_a_created_namespace_names_no_other_jobs() {
         let mut queue = queue_with(&[("a", "y", 0, 1), ("b", "z", 0, 2), ("c", "x", 0, 3), ("d", "x", 0, 4)]);
         queue.set_quotas([("x".to_owned(), None)].into());
-        assert_eq!(start_jobs(&mut queue, 1), ["a"]);
-        assert_eq!(queue.wait_reason(&"d".into(), 1), Some(WaitReason::Queued { ahead: vec!["c".into()], running: vec![] }));
+        queue.enqueue("e".into(), scheduling_info("x", 0, 5));
+        assert_eq!(start_jobs(&mut queue, 1), ["a", "c"]);
+        assert_eq!(queue.wait_reason(&"e".into(), 1), Some(WaitReason::Queued { ahead: vec!["d".into()], running: vec![] }));
+        let running = vec!["a".into(), "c".into()];
+        assert_eq!(queue.wait_reason(&"b".into(), 1), Some(WaitReason::Queued { ahead: vec![], running }));
+    }
+
+    #[test]
+    fn a_created_namespace_can_always_run_one_job() {
+        let mut queue = queue_with(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "x", 0, 3)]);
+        queue.set_quotas([("x".to_owned(), None), ("y".to_owned(), None)].into());
+        assert_eq!(start_jobs(&mut queue, 2), ["a", "b"]);
+        for (id, namespace) in [("d", "y"), ("e", "y"), ("f", "not-created")] {
+            queue.enqueue(id.into(), scheduling_info(namespace, 0, 4));
+        }
+        assert_eq!(start_jobs(&mut queue, 2), ["d"]);
+    }
+
+    #[test]
+    fn short_statements_have_slots_of_their_own() {
+        let mut queue = queue_with(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("s", "x", 0, 3), ("t", "x", 0, 4), ("u", "y", 0, 5)]);
+        for id in ["s", "t", "u"] {
+            queue.mark_short(id.into());
+        }
+        assert_eq!(start_jobs(&mut queue, 1), ["a", "u", "s"]);
+        assert_eq!(queue.wait_reason(&"t".into(), 1), Some(WaitReason::OtherStatements(1)));
         assert_eq!(queue.wait_reason(&"b".into(), 1), Some(WaitReason::Queued { ahead: vec![], running: vec!["a".into()] }));
+        queue.remove(&"a".into());
+        assert_eq!(start_jobs(&mut queue, 1), ["b"]);
+        // The namespace's own limit still applies.
+        queue.remove(&"s".into());
+        queue.shares.limits.insert("x".to_owned(), 1);
+        assert_eq!(queue.start_next(1), None);
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! A job runs as a sequence of *stages*, and a stage as a sequence of *steps*. In each step, the scheduler *leases* the
 //! *shards* (fixed ranges of rows) to workers, which return *partials* (partial results) to be merged.
 //!
-//! This crate does not use tokio, files, clocks or entropy. Besides [`autoscale`] and [`usage`], it has two parts, which
-//! share no state:
+//! This crate does not use tokio, files, clocks or entropy. Besides [`autoscale`], [`fair_share`] and [`usage`], it has two
+//! parts, which share no state:
 //!
 //! * [`ReplicatedState`] holds everything that was acknowledged to clients. It changes only when a Raft log entry is
 //!   applied.
@@ -23,6 +23,7 @@ pub mod command;
 pub mod coverage;
 pub mod event;
 pub mod exchange;
+pub mod fair_share;
 pub mod id;
 pub mod job_queue;
 pub mod lease;
@@ -44,6 +45,7 @@ pub use capabilities::{WorkerCapabilities, WorkerRequirement};
 pub use command::SchedulerCommand;
 pub use coverage::{ShardBlock, ShardCoverage};
 pub use event::SchedulerEvent;
+pub use fair_share::ShareClaim;
 pub use id::{FencingToken, Generation, JobId, Millis, StageId, Step, Term, WorkerId};
 pub use job_queue::WaitReason;
 pub use lease::{EMPTY_PARTIAL_DIGEST, LeaseStatus};

@@ -122,6 +122,10 @@ impl SchedulerStateMachine {
                 self.jobs.enqueue(job, JobSchedulingInfo { namespace, priority, deadline, submitted });
                 self.start_jobs(out);
             }
+            SchedulerEvent::ShortStatementFound { job } => {
+                self.jobs.mark_short(job);
+                self.start_jobs(out);
+            }
             SchedulerEvent::QuotasChanged { quotas } => {
                 self.jobs.set_quotas(quotas);
                 self.start_jobs(out);

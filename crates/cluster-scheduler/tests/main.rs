@@ -8,6 +8,7 @@ mod timed_cluster;
 mod autoscale;
 mod durable;
 mod exchange;
+mod fair_shares;
 mod properties;
 mod scale;
 mod timing;

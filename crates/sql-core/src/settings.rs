@@ -21,6 +21,12 @@ const USES_PYTHON: &str = "uses_python";
 const UNCUT: &str = "uncut";
 /// The key of [`QuerySettings::min_slots`].
 const MIN_SLOTS: &str = "min_slots";
+/// The key of [`QuerySettings::namespace`].
+const NAMESPACE: &str = "namespace";
+/// The key of [`QuerySettings::weight`].
+const WEIGHT: &str = "weight";
+/// The key of [`QuerySettings::priority`].
+const PRIORITY: &str = "priority";
 
 /// Settings that are sent with every task of a query.
 #[derive(Debug, Clone, Default)]
@@ -42,6 +48,12 @@ pub struct QuerySettings {
     pub uncut: bool,
     /// The number of slots that a task occupies at least. Its memory pool does not grow with them.
     pub min_slots: usize,
+    /// The namespace to whose share of the workers the query belongs.
+    pub namespace: String,
+    /// The weight of that namespace.
+    pub weight: u32,
+    /// The priority of the query within it.
+    pub priority: i32,
 }
 
 /// Implemented manually, because DataFusion's `extensions_options!` macro loses the key prefix when the settings are
@@ -70,6 +82,9 @@ impl ExtensionOptions for QuerySettings {
             USES_PYTHON => self.uses_python = value.parse().map_err(|_| invalid())?,
             UNCUT => self.uncut = value.parse().map_err(|_| invalid())?,
             MIN_SLOTS => self.min_slots = value.parse().map_err(|_| invalid())?,
+            NAMESPACE => value.clone_into(&mut self.namespace),
+            WEIGHT => self.weight = value.parse().map_err(|_| invalid())?,
+            PRIORITY => self.priority = value.parse().map_err(|_| invalid())?,
             other => return Err(DataFusionError::Configuration(format!("unknown query setting `{other}`"))),
         }
         Ok(())
@@ -89,6 +104,9 @@ impl ExtensionOptions for QuerySettings {
             entry(USES_PYTHON, self.uses_python.to_string(), "whether the job has Python code"),
             entry(UNCUT, self.uncut.to_string(), "whether the whole plan runs as one task"),
             entry(MIN_SLOTS, self.min_slots.to_string(), "number of slots that a task occupies at least"),
+            entry(NAMESPACE, self.namespace.clone(), "namespace of the query"),
+            entry(WEIGHT, self.weight.to_string(), "weight of the namespace"),
+            entry(PRIORITY, self.priority.to_string(), "priority within the namespace"),
         ]
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ballista_core::extension::{SessionConfigExt, SessionConfigHelperExt};
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
+use sheaf_cluster_scheduler::ShareClaim;
 use sheaf_data_formats::types;
 use sheaf_sql_core::settings::QuerySettings;
 use sheaf_sql_planner::execution_context::ExecutionContext;
@@ -77,6 +78,11 @@ pub(super) fn base_config() -> SessionConfig {
 /// Returns Sheaf's settings of a query.
 pub(super) fn query_settings(config: &SessionConfig) -> QuerySettings {
     config.options().extensions.get::<QuerySettings>().cloned().unwrap_or_default()
+}
+
+/// Returns the claim of a query to a share of the workers.
+pub(super) fn read_claim(settings: &QuerySettings) -> ShareClaim {
+    ShareClaim { namespace: settings.namespace.clone(), weight: settings.weight.max(1), priority: settings.priority }
 }
 
 /// Turns off the compression of shuffle data, which costs more than it saves on a local disk and a fast network.

@@ -25,22 +25,23 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::SessionConfig;
 use datafusion_proto::protobuf::LogicalPlanNode;
+use sheaf_cluster_runtime::lanes::WorkerLanes;
+use sheaf_cluster_scheduler::fair_share::count_spare_slots;
 use sheaf_data_formats::pinned::ReadAhead;
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::DiagnosticCode;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tonic::body::Body;
 use tonic::codegen::{Body as HttpBody, Bytes, StdError};
 use tonic::service::Routes;
 
 use super::codec::SheafPhysicalCodec;
 use super::config;
-use super::task_memory::{QueryMemory, TaskMemory};
+use super::task_memory::{BorrowedMemory, QueryMemory, TaskMemory};
 use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::protocol::idle_polling::IdleAwareChannel;
-use crate::protocol::spare_slots::TaskSlots;
 use crate::shuffle::cleanup;
 use crate::shuffle::fetch::{BlockFetcher, ShufflePeerConnector};
 use crate::shuffle::held_results::HeldResults;
@@ -67,6 +68,8 @@ pub struct ExecutorOptions {
     pub execution: ExecutionContext,
     /// The Tokio runtime that drives connections to other workers.
     pub runtime: Handle,
+    /// The threads on which the tasks of each namespace run.
+    pub lanes: WorkerLanes,
 }
 
 /// Runs query tasks on a worker. Cheap to clone.
@@ -186,8 +189,10 @@ impl QueryExecutor {
         let codec: BallistaCodec<LogicalPlanNode, StageMessage> =
             BallistaCodec::new(Arc::new(BallistaLogicalExtensionCodec::default()), Arc::new(physical_codec));
         let wake = Some(Arc::clone(&self.inner.wake_signal));
-        let slots = Arc::new(TaskSlots::new(self.inner.options.task_slots));
-        let free_slots = Some(Arc::clone(&slots.free));
+        // The worker reports its spare slots as free too. The scheduler knows their number, and decides who gets them.
+        let regular_slots = self.inner.options.task_slots;
+        let slots = Arc::new(Semaphore::new(regular_slots + count_spare_slots(regular_slots as u32) as usize));
+        let free_slots = Some(Arc::clone(&slots));
         let executor = Arc::new(self.build_executor(id, slots));
         let result = execution_loop::poll_loop(scheduler, executor, codec, wake, free_slots, ExecutorHealth::new()).await;
         result.err().map_or_else(|| "the poll loop ended".to_owned(), |error| error.to_string())
@@ -229,7 +234,7 @@ impl QueryExecutor {
     }
 
     /// Builds the Ballista executor for the session with the executor ID `id`.
-    fn build_executor(&self, id: &str, slots: Arc<TaskSlots>) -> Executor {
+    fn build_executor(&self, id: &str, slots: Arc<Semaphore>) -> Executor {
         let inner = &self.inner;
         let metadata = ExecutorRegistration {
             id: id.to_owned(),
@@ -241,10 +246,11 @@ impl QueryExecutor {
             os_info: Some(ExecutorOperatingSystemSpecification::default().into()),
             ballista_protocol_version: BALLISTA_PROTOCOL_VERSION,
         };
-        // Each task has its own configuration, and with it its own counters and read-ahead.
+        // Each task has its own configuration, and with it its own counters, read-ahead and borrowed memory.
         let stores = inner.options.execution.stores.clone();
         let config = move || -> SessionConfig {
-            config::base_config().with_extension(Arc::new(stores.with_new_counters())).with_extension(Arc::<ReadAhead>::default())
+            let config = config::base_config().with_extension(Arc::new(stores.with_new_counters()));
+            config.with_extension(Arc::<ReadAhead>::default()).with_extension(Arc::<BorrowedMemory>::default())
         };
         let base = Arc::clone(&inner.base_runtime);
         let runtime = move |_: &SessionConfig| Ok(Arc::clone(&base));
@@ -257,6 +263,7 @@ impl QueryExecutor {
             results: inner.results.clone(),
             memory: Arc::clone(&inner.memory),
             slots,
+            lanes: inner.options.lanes.clone(),
             directory: inner.options.directory.clone(),
         };
         let cache =

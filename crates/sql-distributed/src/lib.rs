@@ -48,7 +48,7 @@ mod workarounds;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_cluster_scheduler::WorkerRequirement;
+use sheaf_cluster_scheduler::{ShareClaim, WorkerRequirement};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::scratch::ScratchDir;
 use sheaf_sql_planner::execution_context::ExecutionContext;
@@ -86,6 +86,7 @@ pub struct DistributedQueryRunner {
     fetcher: BlockFetcher,
     tracker: QueryProgressTracker,
     requirement: Option<Arc<WorkerRequirement>>,
+    claim: ShareClaim,
     replication: ReplicationOptions,
     /// The mode of the first attempt at each query.
     initial_mode: MemoryMode,
@@ -119,6 +120,7 @@ impl DistributedQueryRunner {
             fetcher,
             tracker: QueryProgressTracker::default(),
             requirement: None,
+            claim: ShareClaim::default(),
             replication,
             initial_mode: MemoryMode::HashJoins,
             _replica_dir: Arc::new(replica_dir),
@@ -149,6 +151,11 @@ impl DistributedQueryRunner {
     /// tasks wait while there is no such worker.
     pub fn with_requirement(&self, requirement: Option<WorkerRequirement>) -> Self {
         Self { requirement: requirement.map(Arc::new), ..self.clone() }
+    }
+
+    /// Returns a handle to the same scheduler whose queries have this claim to a share of the workers.
+    pub fn with_claim(&self, claim: ShareClaim) -> Self {
+        Self { claim, ..self.clone() }
     }
 
     /// Returns the gRPC routes that the coordinator serves to workers.

@@ -54,7 +54,7 @@ use crate::shuffle::replication::{ShuffleReplicas, find_start_time};
 use crate::stages::StagePlanner;
 use crate::stages::uncut::UncutPlanner;
 use crate::workarounds::graph_submission::{SharedExecutionGraph, submit_graph};
-use placement::TaskPlacement;
+use placement::{TaskPlacement, WorkerOffer};
 use progress::graph::task_rows;
 use progress::{QueryProgressTracker, StageState};
 use query_ids::QueryIdGenerator;
@@ -189,7 +189,7 @@ impl QueryScheduler {
 
     /// Registers a worker under an executor ID that no earlier session has used.
     pub async fn add_worker_with_capabilities(&self, executor_id: &str, worker: QueryWorker, capabilities: WorkerCapabilities) {
-        self.placement.lock().insert(executor_id.to_owned(), capabilities);
+        self.placement.lock().insert(executor_id.to_owned(), WorkerOffer { capabilities, slots: worker.task_slots() as u32 });
         self.workers.write().await.insert(executor_id.to_owned(), RegisteredWorker { worker, draining: false });
         self.membership_changes.send_modify(|n| *n += 1);
     }
@@ -465,7 +465,7 @@ impl QueryAttempt {
             tasks: stages.iter().map(|stage| stage.tasks).sum(),
             tasks_done: stages.iter().map(|stage| stage.tasks_done).sum(),
         };
-        self.tracker.lock().stages = stages;
+        self.tracker.lock().set_stages(stages);
         progress
     }
 

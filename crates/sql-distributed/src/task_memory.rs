@@ -2,14 +2,18 @@
 //!
 //! A *slot* is the capacity to run one task: each slot gets an equal part of the query memory. The module also defines
 //! the [`MemoryMode`]s in which a query is retried after it runs out of memory.
+//!
+//! A task does not wait for the memory that another namespace holds, nor does one in a spare slot. Such a task *borrows*
+//! from the rest of the worker's budget as its operators grow.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use ballista_executor::runtime_cache::MemoryPoolPolicy;
-use datafusion::common::Result;
 use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, resources_datafusion_err};
 use datafusion::datasource::physical_plan::{FileScanConfig, ParquetSource};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::execution::memory_pool::{
@@ -32,6 +36,9 @@ pub trait QueryMemory: Send + Sync {
     /// dropped.
     fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>);
 
+    /// Reserves other memory for a task, if there is room or the cache can make some.
+    fn try_borrow(&self, bytes: u64) -> Option<Box<dyn Send + Sync>>;
+
     /// Reserves other memory for a part of a result that waits for its client, if there is room.
     fn try_reserve_result(&self, bytes: u64) -> Option<Box<dyn Send + Sync>>;
 
@@ -44,6 +51,8 @@ const QUERY_MEMORY_DIVISOR: u64 = 2;
 /// The minimum memory of a task that runs concurrently with others. Each task also holds decoded row groups and shuffle
 /// blocks that its memory pool does not count.
 const MIN_TASK_BYTES: u64 = 48 << 20;
+/// The memory that a borrowing task has without a reservation, and the least that it reserves at once.
+const BORROWING_STEP_BYTES: usize = 32 << 20;
 /// The task memory, in bytes, per spill file that a sort may merge at once.
 ///
 /// Without a limit on the number of files, DataFusion's merge takes all free memory, and the other sort of a sort-merge
@@ -121,6 +130,41 @@ pub(super) struct TaskMemory {
     slots: usize,
     /// The current reservation, which is released when the last task that uses it ends.
     lease: Mutex<Weak<MemoryLease>>,
+    /// Each task that runs or waits for memory has one reference to the entry of its namespace.
+    namespaces: Mutex<BTreeMap<String, Weak<()>>>,
+}
+
+/// A task's right to run, which ends when this is dropped.
+pub(super) struct TaskAdmission {
+    /// The number of partitions that may run at once.
+    pub(super) slots: usize,
+    /// It is absent if the task borrows its memory.
+    permit: Option<OwnedSemaphorePermit>,
+    _namespace: Arc<()>,
+}
+
+/// The reservations of one task outside the query memory. It is `None` unless the task borrows.
+#[derive(Default)]
+pub(super) struct BorrowedMemory(Mutex<Option<BorrowedGrants>>);
+
+struct BorrowedGrants {
+    bytes: usize,
+    grants: Vec<Box<dyn Send + Sync>>,
+}
+
+impl BorrowedMemory {
+    /// Borrows until the task has `bytes`, if it borrows at all.
+    fn cover(&self, bytes: usize, source: &dyn QueryMemory) -> Result<()> {
+        let mut borrowed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(borrowed) = borrowed.as_mut().filter(|borrowed| borrowed.bytes < bytes) else { return Ok(()) };
+        let more = (bytes - borrowed.bytes).max(BORROWING_STEP_BYTES);
+        let grant = source.try_borrow(more as u64);
+        borrowed
+            .grants
+            .push(grant.ok_or_else(|| resources_datafusion_err!("other work leaves the task less than {bytes} bytes"))?);
+        borrowed.bytes += more;
+        Ok(())
+    }
 }
 
 /// The memory that the running tasks hold together.
@@ -146,7 +190,7 @@ impl MemoryLease {
 impl TaskMemory {
     /// Creates the memory for at most `slots` tasks at once.
     pub(super) fn new(source: Arc<dyn QueryMemory>, slots: usize) -> Self {
-        Self { source, slots, lease: Mutex::default() }
+        Self { source, slots, lease: Mutex::default(), namespaces: Mutex::default() }
     }
 
     /// Returns the policy that gives each task its memory pool, and the stores of its configuration.
@@ -159,8 +203,9 @@ impl TaskMemory {
             // The disk manager is shared by all tasks, so the limit follows the memory of one slot.
             base.disk_manager.set_max_spill_merge_fan_in((slot_bytes / BYTES_PER_MERGED_FILE).max(MIN_MERGED_FILES));
             let partition_bytes = if settings.exclusive { bytes } else { slot_bytes };
-            let pool =
-                TaskPool { pool: FairSpillPool::new(bytes), partition_bytes, source: Arc::clone(&self.source), _lease: lease };
+            let borrowed = config.get_extension::<BorrowedMemory>().unwrap_or_default();
+            let source = Arc::clone(&self.source);
+            let pool = TaskPool { pool: FairSpillPool::new(bytes), partition_bytes, source, borrowed, _lease: lease };
             let mut runtime = RuntimeEnvBuilder::from_runtime_env(&base);
             if let Some(stores) = config.get_extension::<StoreRegistry>() {
                 runtime = runtime.with_object_store_registry(create_store_registry(&stores, config.get_extension()));
@@ -169,20 +214,50 @@ impl TaskMemory {
         })
     }
 
-    /// Waits until enough slots are free for a task, and returns the permit that holds them.
+    /// Waits until enough slots are free for a task, unless it may borrow.
     ///
     /// The task's memory pool must already exist, because the pool keeps the lease alive.
-    pub(super) async fn admit(&self, settings: &QuerySettings, partitions: usize) -> Result<OwnedSemaphorePermit> {
+    pub(super) async fn admit(
+        &self,
+        settings: &QuerySettings,
+        partitions: usize,
+        borrowed: &BorrowedMemory,
+    ) -> Result<TaskAdmission> {
         let lease = self.lease();
         let slots = lease.count_slots(settings, partitions.max(settings.min_slots));
-        if slots < lease.slots && slots > lease.permits.available_permits() {
+        let (namespace, all_tasks) = self.enter(&settings.namespace);
+        if let Ok(permit) = Arc::clone(&lease.permits).try_acquire_many_owned(slots as u32) {
+            return Ok(TaskAdmission { slots, permit: Some(permit), _namespace: namespace });
+        }
+
+        let own_tasks = Arc::strong_count(&namespace);
+        let is_spare_or_shared = all_tasks > self.slots || all_tasks > own_tasks;
+        // A worker that could not grant all slots has little to lend, so each namespace borrows for only one task.
+        let has_room = lease.slots == self.slots || own_tasks == 1;
+        if is_spare_or_shared && has_room && !settings.exclusive && !settings.uncut {
+            let grants = BorrowedGrants { bytes: BORROWING_STEP_BYTES, grants: Vec::new() };
+            *borrowed.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(grants);
+            return Ok(TaskAdmission { slots: partitions.min(slots), permit: None, _namespace: namespace });
+        }
+
+        if slots < lease.slots {
             lease.demand.notify_one();
         }
-        Arc::clone(&lease.permits).acquire_many_owned(slots as u32).await.map_err(external_error)
+        let permit = Arc::clone(&lease.permits).acquire_many_owned(slots as u32).await.map_err(external_error)?;
+        Ok(TaskAdmission { slots, permit: Some(permit), _namespace: namespace })
+    }
+
+    /// Counts a task for its namespace until the reference is dropped. Also returns the number of all tasks.
+    fn enter(&self, namespace: &str) -> (Arc<()>, usize) {
+        let mut namespaces = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        namespaces.retain(|_, tasks| tasks.strong_count() > 0);
+        let own = namespaces.get(namespace).and_then(Weak::upgrade).unwrap_or_default();
+        namespaces.insert(namespace.to_owned(), Arc::downgrade(&own));
+        (own, namespaces.values().map(Weak::strong_count).sum())
     }
 
     /// Makes an uncut task give up a quarter of its slots and of its pool once another task waits. Never returns.
-    pub(super) async fn share_on_demand(&self, permit: &mut OwnedSemaphorePermit, pool: &Arc<dyn MemoryPool>) -> Infallible {
+    pub(super) async fn share_on_demand(&self, admission: &mut TaskAdmission, pool: &Arc<dyn MemoryPool>) -> Infallible {
         let lease = self.lease();
         lease.demand.notified().await;
         let slots = lease.slots.div_ceil(4);
@@ -190,7 +265,7 @@ impl TaskMemory {
         while shared.try_grow(lease.bytes / lease.slots * slots).is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        drop(permit.split(slots));
+        drop(admission.permit.as_mut().and_then(|permit| permit.split(slots)));
         std::future::pending().await
     }
 
@@ -214,6 +289,7 @@ struct TaskPool {
     /// The limit that the pool reports. Operators size the buffers of one partition by it.
     partition_bytes: usize,
     source: Arc<dyn QueryMemory>,
+    borrowed: Arc<BorrowedMemory>,
     _lease: Arc<MemoryLease>,
 }
 
@@ -252,7 +328,13 @@ impl MemoryPool for TaskPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        self.pool.try_grow(reservation, additional).inspect(|()| self.source.record_request(additional as u64))
+        self.pool.try_grow(reservation, additional)?;
+        if let Err(error) = self.borrowed.cover(self.pool.reserved(), self.source.as_ref()) {
+            self.pool.shrink(reservation, additional);
+            return Err(error);
+        }
+        self.source.record_request(additional as u64);
+        Ok(())
     }
 
     fn reserved(&self) -> usize {
@@ -282,6 +364,10 @@ mod tests {
             (self.0, Box::new(()))
         }
 
+        fn try_borrow(&self, bytes: u64) -> Option<Box<dyn Send + Sync>> {
+            (bytes <= 32 << 20).then(|| Box::new(()) as _)
+        }
+
         fn try_reserve_result(&self, _: u64) -> Option<Box<dyn Send + Sync>> {
             None
         }
@@ -305,7 +391,8 @@ mod tests {
         let (shared, exclusive) = (runtime(false), runtime(true));
         assert!(matches!(shared.memory_pool.memory_limit(), MemoryLimit::Finite(bytes) if bytes == 50 << 20));
         assert!(matches!(exclusive.memory_pool.memory_limit(), MemoryLimit::Finite(bytes) if bytes == 100 << 20));
-        let admit = |exclusive| memory.admit(&QuerySettings { exclusive, ..Default::default() }, 1).now_or_never();
+        let borrowed = BorrowedMemory::default();
+        let admit = |exclusive| memory.admit(&QuerySettings { exclusive, ..Default::default() }, 1, &borrowed).now_or_never();
         let (first, second) = (admit(false).unwrap(), admit(false).unwrap());
         assert!(admit(false).is_none());
         drop(first);
@@ -313,5 +400,25 @@ mod tests {
         drop(second);
         let _exclusive_permit = admit(true).unwrap().unwrap();
         assert!(admit(false).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_task_of_another_namespace_borrows_what_the_worker_can_spare() {
+        let memory = Arc::new(TaskMemory::new(Arc::new(FixedMemory(400 << 20)), 2));
+        let borrowed = Arc::<BorrowedMemory>::default();
+        let config = SessionConfig::new().with_extension(Arc::clone(&borrowed));
+        let runtime = Arc::clone(&memory).policy()(Arc::new(RuntimeEnv::default()), &config, 1).unwrap();
+        let admit = |namespace: &str, uncut| {
+            let settings = QuerySettings { namespace: namespace.to_owned(), uncut, ..Default::default() };
+            memory.admit(&settings, 1, &borrowed).now_or_never()
+        };
+        let _all_slots = admit("a", true).unwrap().unwrap();
+        assert!(admit("a", false).is_none());
+        assert!(admit("b", false).unwrap().unwrap().permit.is_none());
+
+        let reservation = MemoryConsumer::new("sort").register(&runtime.memory_pool);
+        assert!(reservation.try_grow(65 << 20).is_err());
+        assert_eq!(runtime.memory_pool.reserved(), 0);
+        reservation.try_grow(64 << 20).unwrap();
     }
 }

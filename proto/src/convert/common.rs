@@ -1,9 +1,9 @@
 //! Conversions for `common.proto`: stage ids, fencing tokens, blocks (aligned subtrees of the reduction tree over
 //! shards), and worker capabilities.
 
-use sheaf_cluster_scheduler::WorkerCapabilities;
 use sheaf_cluster_scheduler::coverage::ShardBlock;
 use sheaf_cluster_scheduler::id::{FencingToken, Generation, JobId, StageId, Term};
+use sheaf_cluster_scheduler::{ShareClaim, WorkerCapabilities};
 
 use crate::v1;
 
@@ -21,6 +21,18 @@ impl From<MissingFieldError> for tonic::Status {
 impl From<v1::PythonSupport> for WorkerCapabilities {
     fn from(support: v1::PythonSupport) -> Self {
         Self { runs_all_python: support.all_namespaces, python_namespaces: support.namespaces, gpus: support.gpus }
+    }
+}
+
+impl From<v1::ShareClaim> for ShareClaim {
+    fn from(v1::ShareClaim { namespace, weight, priority }: v1::ShareClaim) -> Self {
+        Self { namespace, weight, priority }
+    }
+}
+
+impl From<ShareClaim> for v1::ShareClaim {
+    fn from(ShareClaim { namespace, weight, priority }: ShareClaim) -> Self {
+        Self { namespace, weight, priority }
     }
 }
 

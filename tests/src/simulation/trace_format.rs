@@ -39,6 +39,7 @@ pub(super) fn format_event(event: &SchedulerEvent) -> String {
         | SchedulerEvent::Exchange(_)
         | SchedulerEvent::StepLoop(_)
         | SchedulerEvent::QuotasChanged { .. }
+        | SchedulerEvent::ShortStatementFound { .. }
         | SchedulerEvent::BudgetSpent { .. }
         | SchedulerEvent::CapabilitiesAnnounced { .. }
         | SchedulerEvent::RequirementSet { .. } => {

@@ -66,6 +66,8 @@ struct OpenStage {
     spec_hash: String,
     /// The scope of the stage's Python calls as JSON, if it may make any.
     user_code_scope: Option<String>,
+    /// The worker's resources, with the threads of the job's namespace.
+    resources: WorkerResources,
     runner: OnceCell<Arc<StageRunner>>,
     /// Canceled when the stage is closed.
     closed: tokio_util::sync::CancellationToken,
@@ -139,6 +141,7 @@ impl CommandDispatcher {
             Command::OpenStage(open) => {
                 let DecodedStage(stage) = open.stage.try_into()?;
                 let DecodedToken(token) = open.token.try_into()?;
+                let resources = self.resources.in_lane(&open.claim.clone().map(Into::into).unwrap_or_default())?;
                 // The protocol field `work` holds the hash of the stage specification. Its name is kept for
                 // compatibility.
                 let create_stage = || {
@@ -146,6 +149,7 @@ impl CommandDispatcher {
                     Arc::new(OpenStage {
                         spec_hash: open.work.clone(),
                         user_code_scope: open.user_code_scope.clone(),
+                        resources,
                         runner,
                         closed,
                         latest_step,
@@ -204,7 +208,7 @@ impl CommandDispatcher {
                 let Some(stage_state) = self.stages.get(&stage).cloned() else {
                     anyhow::bail!("the coordinator asked for stage {stage} before opening it");
                 };
-                let (context, span) = (self.task_context(), stage_span(self.worker, &stage));
+                let (context, span) = (self.task_context(&stage_state), stage_span(self.worker, &stage));
                 let header = PushHeader { worker: self.worker, stage, step: reduce.step, token };
                 let task = async move { stage_state.run_step(header.step, context.reduce(&header, &reduce, &stage_state)).await };
                 self.resources.network_runtime.spawn(task.instrument(span).boxed());
@@ -216,7 +220,7 @@ impl CommandDispatcher {
 
     /// Spawns a task that opens the stage, preloads `ranges`, and reports the outcome.
     fn spawn_prepare(&self, stage: StageId, token: FencingToken, stage_state: Arc<OpenStage>, ranges: Vec<Range<u32>>) {
-        let (context, span) = (self.task_context(), stage_span(self.worker, &stage));
+        let (context, span) = (self.task_context(&stage_state), stage_span(self.worker, &stage));
         let closed = stage_state.closed.clone();
         let task = closed.run_until_cancelled_owned(async move {
             match context.prepare(&stage_state, ranges).await {
@@ -232,19 +236,19 @@ impl CommandDispatcher {
     }
 
     fn spawn_compute(&self, request: ComputeRequest, stage_state: Arc<OpenStage>) {
-        let context = self.task_context();
+        let context = self.task_context(&stage_state);
         let span = stage_span(self.worker, &request.stage);
         let task = async move { stage_state.run_step(request.step, context.compute(request, &stage_state)).await };
         self.resources.network_runtime.spawn(task.instrument(span).boxed());
     }
 
-    fn task_context(&self) -> CommandContext {
+    fn task_context(&self, stage_state: &OpenStage) -> CommandContext {
         let (client, reports, exchange) = (self.client.clone(), self.reports.clone(), Arc::clone(&self.exchange));
         CommandContext {
             worker: self.worker,
             client,
             reports,
-            resources: self.resources.clone(),
+            resources: stage_state.resources.clone(),
             exchange,
             pages: Arc::clone(&self.pages),
         }

@@ -99,6 +99,7 @@ impl WorkerQueryService {
             directory: spill_dir.join("queries"),
             execution: resources.execution.clone(),
             runtime: tokio::runtime::Handle::current(),
+            lanes: resources.lanes.clone(),
         };
         let connector = ClusterPeers::for_worker(credentials.clone());
         let peers = Arc::new(move |address: String| {
@@ -261,6 +262,10 @@ struct QueryMemoryShare {
 impl QueryMemory for QueryMemoryShare {
     fn record_request(&self, bytes: u64) {
         self.cache.record_query_request(bytes);
+    }
+
+    fn try_borrow(&self, bytes: u64) -> Option<Box<dyn Send + Sync>> {
+        Some(Box::new(self.cache.reserve_with_eviction(bytes)?))
     }
 
     fn try_reserve_result(&self, bytes: u64) -> Option<Box<dyn Send + Sync>> {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use sheaf_cluster_runtime::admin::{AdminServer, check_address};
+use sheaf_cluster_runtime::lanes::{THREAD_STACK_BYTES, WorkerLanes};
 use sheaf_cluster_runtime::memory::MemoryBudget;
 use sheaf_cluster_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_data_storage::scratch::ScratchDir;
@@ -30,7 +31,6 @@ pub use crate::options::WorkerOptions;
 use crate::resources::WorkerResources;
 use crate::session::queries::WorkerQueryService;
 use crate::session::{KnownCoordinators, SessionOutcome, run_session};
-use crate::threads::{THREAD_STACK_BYTES, start_compute_pool};
 use crate::user_code::WorkerPython;
 
 /// The default time that a worker has to finish its work when it is drained.
@@ -57,8 +57,8 @@ pub enum WorkerExit {
     Stopped,
 }
 
-/// Runs a worker until it exits. Control traffic, data transfer and reading each have their own tokio runtime, and
-/// partials are computed on a rayon pool.
+/// Runs a worker until it exits. Control traffic and data transfer each have their own tokio runtime, and jobs and
+/// queries run in [lanes](sheaf_cluster_runtime::lanes).
 pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
     if let Some(parent) = options.parent_pid {
         exit_with_parent(parent)?;
@@ -69,10 +69,9 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         builder.worker_threads(threads).thread_name(name).thread_stack_size(THREAD_STACK_BYTES).enable_all().build()
     };
-    let (control_runtime, io_runtime) = (start_runtime("control", 1)?, start_runtime("reading", threads)?);
+    let control_runtime = start_runtime("control", 1)?;
     // Use one network thread per four compute threads, up to eight.
     let network_runtime = start_runtime("network", threads.div_ceil(4).min(8))?;
-    let pool = start_compute_pool(threads)?;
     let spill_dir = ScratchDir::new(options.spill_dir.as_deref(), "sheaf-spill-").context("create the spill directory")?;
     let instruction_set = match &options.kernel_level {
         Some(name) => SimdLevel::from_name(name)?,
@@ -80,16 +79,20 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
     };
     let budget = MemoryBudget::for_process(options.memory_bytes);
     let stores = StoreRegistry::new(options.stores.clone())?;
-    let python = WorkerPython::new(&options, stores.clone(), io_runtime.handle().clone());
-    let models = StoredModelLoader::new(stores.clone(), io_runtime.handle().clone()).into_source("");
+    let (lanes, lane) = WorkerLanes::start(threads).context("start the threads")?;
+    let io_runtime = lane.reading.clone();
+    let python = WorkerPython::new(&options, stores.clone(), io_runtime.clone());
+    let models = StoredModelLoader::new(stores.clone(), io_runtime.clone()).into_source("");
     let user_code = UserCodeRunner { host: Some(python.clone()), ..UserCodeRunner::default() };
     let cache = ShardCache::new(budget.clone(), spill_dir.path()).sharing_budget_with(stores.input_cache());
     let resources = WorkerResources {
         execution: ExecutionContext { user_code, models, ..ExecutionContext::new(stores) },
         python,
         cache,
-        pool: Arc::new(pool),
-        io_runtime: io_runtime.handle().clone(),
+        pool: Arc::clone(&lane.compute),
+        lanes,
+        lane,
+        io_runtime: io_runtime.clone(),
         network_runtime: network_runtime.handle().clone(),
         exchange: Default::default(),
         threads,
@@ -112,7 +115,7 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
         run_reconnect_loop(&options, &resources, &queries, shutdown).await
     });
     resources.python.shutdown();
-    io_runtime.shutdown_timeout(Duration::from_secs(1));
+    resources.lanes.shut_down();
     network_runtime.shutdown_timeout(Duration::from_secs(1));
     control_runtime.shutdown_timeout(Duration::from_secs(1));
     result

@@ -429,7 +429,8 @@ impl StepExecution<'_> {
         shard_count: u32,
     ) -> Result<MergedPartials<ErasedPartial>, ShardFault> {
         let memory = AccumulatorMemory::new(self.resources.cache.budget(), self.step.estimate_total_bytes() as u64);
-        let compute_shard = |shard: u32| self.with_shard(shard, |encoded, state| self.partial(encoded, state));
+        let compute_shard =
+            |shard: u32| self.resources.lane.run(|| self.with_shard(shard, |encoded, state| self.partial(encoded, state)));
         compute_and_merge(ranges, active_shards, shard_count, &memory, compute_shard, |a, b| {
             Ok(self.stage.program.merge(a, b)?)
         })
@@ -439,7 +440,7 @@ impl StepExecution<'_> {
     fn sum_ranges(&self, ranges: &[Range<u32>]) -> Result<(RangePartials, u64), ShardFault> {
         let memory = AccumulatorMemory::new(self.resources.cache.budget(), self.step.estimate_total_bytes() as u64);
         let add = |shard: u32, sum: &mut Option<ErasedPartial>| {
-            Ok(self.with_shard(shard, |encoded, state| self.add(encoded, state, sum))?.1)
+            Ok(self.resources.lane.run(|| self.with_shard(shard, |encoded, state| self.add(encoded, state, sum)))?.1)
         };
         accumulate_ranges(ranges, &memory, add, |a, b| Ok(self.stage.program.merge(a, b)?))
     }

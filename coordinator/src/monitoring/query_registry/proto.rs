@@ -8,7 +8,7 @@ use sheaf_proto::v1;
 use sheaf_sql_distributed::{QueryProgressSnapshot, QueryStageProgress, TaskMetricSummary};
 use tonic::Request;
 
-use super::{QueryEndState, QueryEntry, QueryOwner, QueryWait};
+use super::{QueryEndState, QueryEntry, QueryOwner, QueryWait, WAITING_FOR_SLOT};
 use crate::monitoring::program_usage::ProgramAction;
 
 /// The maximum number of characters shown of a SQL statement or an error.
@@ -61,6 +61,7 @@ pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary>
         Some(QueryWait::Slot) => "waiting for a query slot of its namespace",
         Some(QueryWait::Client) => "waiting for its client to read the rows",
         None if progress.waits_for_worker => "waiting for a worker",
+        None if progress.waits_for_slot() => WAITING_FOR_SLOT,
         None => "",
     };
     Some(v1::QuestionSummary {

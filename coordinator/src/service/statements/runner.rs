@@ -179,6 +179,7 @@ impl<'a> StatementRunner<'a> {
         Box::pin(async move {
             let mut spec = AcceptedJobSpec::unvalidated(JobRequest::Run { job }, &self.request.user);
             spec.now_ns = self.request.now_ns;
+            spec.is_statement = true;
             spec.origin.clone_from(&self.request.origin);
             spec.table_outputs.extend(output);
             // The statement already holds the lock of its key.

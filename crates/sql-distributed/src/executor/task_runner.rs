@@ -23,17 +23,17 @@ use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
 use datafusion::prelude::SessionConfig;
 use sheaf_cluster_runtime::hold;
+use sheaf_cluster_runtime::lanes::WorkerLanes;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::DiagnosticCode;
 use sheaf_sql_core::settings::QuerySettings;
 use sheaf_sql_core::traversal::TreeTraversal;
 use sheaf_sql_operators::rules::substitute_operators;
-use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::read_ahead::start_read_ahead;
-use crate::config::query_settings;
-use crate::protocol::spare_slots::TaskSlots;
+use crate::config::{query_settings, read_claim};
 use crate::protocol::stage_metrics::StageMetrics;
 use crate::protocol::task_failure::{FailureCause, TaskFailure};
 use crate::shuffle::fetch::BlockFetcher;
@@ -44,7 +44,7 @@ use crate::shuffle::local_read::LocalShuffleLinker;
 use crate::shuffle::reader::BlockReaderExec;
 use crate::shuffle::replication::ShuffleReplicas;
 use crate::shuffle::writer::{BlockAssignment, TaskWriter};
-use crate::task_memory::TaskMemory;
+use crate::task_memory::{BorrowedMemory, TaskMemory};
 use crate::workarounds::cancellable_exec::make_cancellable;
 
 /// Delay before a transient failure is reported for retry. It gives the coordinator time to detect a lost worker.
@@ -98,7 +98,9 @@ pub(crate) struct SheafExecutionEngine {
     pub(crate) fetcher: BlockFetcher,
     pub(crate) results: HeldResults,
     pub(crate) memory: Arc<TaskMemory>,
-    pub(crate) slots: Arc<TaskSlots>,
+    /// The free task slots, including the spare ones.
+    pub(crate) slots: Arc<Semaphore>,
+    pub(crate) lanes: WorkerLanes,
     /// The directory of the shuffle and spill files.
     pub(crate) directory: PathBuf,
 }
@@ -138,13 +140,14 @@ impl ExecutionEngine for SheafExecutionEngine {
         let settings = query_settings(config);
         self.replicas.register_query(job_id.as_str(), &settings);
         let token = self.cancellation_tokens.token(job_id.as_str());
-        let input = self.prepare_input(&plan, &settings).and_then(|input| make_cancellable(input, &token));
+        let lane = self.lanes.open(&read_claim(&settings))?;
+        let input = self.prepare_input(&plan, &settings).and_then(|input| make_cancellable(input, &token, &lane));
         let input = input.map_err(|error| TaskFailure::classify(&error, &self.directory).into_task_error())?;
 
         // Ballista takes one slot for a task, however many partitions it has. An uncut task leaves the others free, so
         // that the tasks of later queries reach the worker and ask for a share of the memory.
         let partitions = if settings.uncut { 1 } else { input.output_partitioning().partition_count() };
-        let extra_slots = (1..partitions).map_while(|_| Arc::clone(&self.slots.free).try_acquire_owned().ok()).collect();
+        let extra_slots = (1..partitions).map_while(|_| Arc::clone(&self.slots).try_acquire_owned().ok()).collect();
 
         let assignment = match plan.output_partitioning() {
             Partitioning::Hash(keys, count) if plan.is::<SortShuffleWriterExec>() => BlockAssignment::Hash(keys.clone(), *count),
@@ -153,7 +156,7 @@ impl ExecutionEngine for SheafExecutionEngine {
         let file = ShuffleFileId { query: job_id.to_string(), stage: stage_id, task: task_id as u64 };
         let path = file.path_in(Path::new(work_dir));
         let results = settings.uncut.then(|| self.results.clone());
-        let writer = Arc::new(TaskWriter { input, assignment, file, path, results, token });
+        let writer = Arc::new(TaskWriter { input, assignment, file, path, results, token, runtime: lane.queries });
         Ok(Arc::new(TaskRunner { engine: self.clone(), settings, writer, extra_slots, metrics: OnceLock::new() }))
     }
 }
@@ -230,18 +233,18 @@ impl QueryStageExecutor for TaskRunner {
 impl TaskRunner {
     /// Waits for memory, and runs the plan. Returns its blocks and the size of its shuffle file.
     async fn write_output(&self, context: &Arc<TaskContext>) -> Result<(Vec<ShuffleWritePartition>, u64)> {
-        let SheafExecutionEngine { memory, slots, .. } = &self.engine;
-        let mut permit = memory.admit(&self.settings, 1 + self.extra_slots.len()).await?;
+        let memory = &self.engine.memory;
+        let borrowed = context.session_config().get_extension::<BorrowedMemory>().unwrap_or_default();
+        let mut admission = memory.admit(&self.settings, 1 + self.extra_slots.len(), &borrowed).await?;
         let _read_ahead = start_read_ahead(&self.writer.input, context);
         if self.settings.uncut {
             // All partitions must run at once, or the exchanges would buffer the rows of the others.
             return tokio::select! {
                 written = self.writer.write(usize::MAX, context) => written,
-                never = memory.share_on_demand(&mut permit, context.memory_pool()) => match never {},
+                never = memory.share_on_demand(&mut admission, context.memory_pool()) => match never {},
             };
         }
-        let _spare_slot = self.settings.uses_python.then(|| slots.watch_task(&self.writer.file.query, permit.semaphore()));
-        self.writer.write(permit.num_permits(), context).await
+        self.writer.write(admission.slots, context).await
     }
 
     /// Converts an error to the form in which it reaches the scheduler, which retries worker-local and transient ones.

@@ -2,6 +2,5 @@
 
 pub(crate) mod error_messages;
 pub(crate) mod idle_polling;
-pub(crate) mod spare_slots;
 pub(crate) mod stage_metrics;
 pub(crate) mod task_failure;

@@ -201,6 +201,11 @@ impl DistributedQueryRunner {
             config.set_extension(Arc::clone(requirement));
             config = config.set_bool("sheaf.uses_python", true);
         }
+        let mut settings = config::query_settings(&config);
+        settings.namespace.clone_from(&self.claim.namespace);
+        settings.weight = self.claim.weight;
+        settings.priority = self.claim.priority;
+        let config = config.with_option_extension(settings);
         SessionContext::new_with_state(config::session_state(&self.execution, config, now_ns))
     }
 

@@ -1,8 +1,8 @@
-//! Task placement constraints: the tasks of a job with Python code go only to workers that may run it.
+//! Task placement: gives a worker's free slots to the queries that [fair sharing](sheaf_cluster_scheduler::fair_share) chooses.
 //!
-//! A query's requirement is an extension of its session configuration, so it exists before the first task does. The
-//! policy also keeps a query out of the [spare slot](crate::protocol::spare_slots) that its long-running tasks cause, keeps
-//! queries that may crash workers apart, and gives stragglers to idle workers.
+//! The tasks of a job with Python code go only to workers that may run it. A query's requirement is an extension of its
+//! session configuration, so it exists before the first task does. The policy also keeps queries that may crash workers
+//! apart, and gives stragglers to idle workers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,25 +17,34 @@ use ballista_core::serde::scheduler::ExecutorData;
 use ballista_scheduler::cluster::memory::InMemoryClusterState;
 use ballista_scheduler::cluster::{BoundTask, ClusterState, DistributionPolicy};
 use ballista_scheduler::config::TaskDistributionPolicy;
+use ballista_scheduler::state::execution_stage::ExecutionStage;
 use ballista_scheduler::state::task_manager::JobInfoCache;
 use datafusion::common::{DataFusionError, Result};
+use sheaf_cluster_scheduler::fair_share::{LONG_TASK_TIME, SlotRequest, allocate_slots, count_spare_slots};
 use sheaf_cluster_scheduler::{WorkerCapabilities, WorkerRequirement};
 
+use crate::config::{query_settings, read_claim};
 use crate::executor_metadata::placeholder_metadata;
-use crate::protocol::spare_slots::LONG_TASK_TIME;
 use crate::scheduler::skipped_stages::complete_skipped_stages;
 use crate::scheduler::task_attempts::TaskAttempts;
 
-/// The capabilities of the workers by executor ID, as a task distribution policy.
+/// The capabilities of a worker, and its number of regular task slots.
+#[derive(Debug)]
+pub(crate) struct WorkerOffer {
+    pub(crate) capabilities: WorkerCapabilities,
+    pub(crate) slots: u32,
+}
+
+/// The offers of the workers by executor ID, as a task distribution policy.
 #[derive(Debug, Default)]
 pub(crate) struct TaskPlacement {
-    capabilities: Mutex<HashMap<String, WorkerCapabilities>>,
+    offers: Mutex<HashMap<String, WorkerOffer>>,
     is_speculation_disabled: AtomicBool,
 }
 
 impl TaskPlacement {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, HashMap<String, WorkerCapabilities>> {
-        self.capabilities.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn lock(&self) -> MutexGuard<'_, HashMap<String, WorkerOffer>> {
+        self.offers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn disable_speculation(&self) {
@@ -43,7 +52,7 @@ impl TaskPlacement {
     }
 
     pub(crate) fn satisfies(&self, executor_id: &str, requirement: &WorkerRequirement) -> bool {
-        self.lock().get(executor_id).is_some_and(|capabilities| capabilities.satisfies(requirement))
+        self.lock().get(executor_id).is_some_and(|offer| offer.capabilities.satisfies(requirement))
     }
 }
 
@@ -65,31 +74,21 @@ impl DistributionPolicy for TaskPlacement {
         }
         let mut tasks = Vec::new();
         for budget in budgets {
-            if budget.vcores == 0 || running_jobs.is_empty() {
-                continue;
-            }
-            let (mut queries, mut slow_queries) = (HashMap::new(), HashMap::new());
-            let assigned_before = tasks.len();
+            let slots = self.lock().get(&budget.executor_id).map(|offer| offer.slots);
+            let Some(slots) = slots.filter(|_| budget.vcores > 0 && !running_jobs.is_empty()) else { continue };
+            let mut queries = Vec::new();
             for (id, query) in select_harmless_queries(&running_jobs, &budget.executor_id).await {
-                let group = match find_requirement(query).await {
-                    Some(requirement) if !self.satisfies(&budget.executor_id, &requirement) => continue,
-                    Some(_) if has_long_task(query, &budget.executor_id).await => &mut slow_queries,
-                    _ => &mut queries,
-                };
-                group.insert(id.clone(), query.clone());
-            }
-            for (spare_slots, queries) in [(slow_queries.len() as u32, slow_queries), (0, queries)] {
-                if queries.is_empty() || budget.vcores <= spare_slots {
-                    continue;
+                if find_requirement(query).await.is_none_or(|requirement| self.satisfies(&budget.executor_id, &requirement)) {
+                    queries.push((id, query));
                 }
-                let usable = AvailableVcores { vcores: budget.vcores - spare_slots, executor_id: budget.executor_id.clone() };
-                let bound = bind_round_robin(&usable, queries).await.map_err(|e| DataFusionError::External(Box::new(e)))?;
-                budget.vcores -= bound.iter().map(|(_, task)| task.vcores_consumed).sum::<u32>();
-                tasks.extend(bound);
             }
-            if tasks.len() == assigned_before && !self.is_speculation_disabled.load(Ordering::Relaxed) {
-                tasks.extend(bind_straggler(budget, &running_jobs).await);
+            let bound = bind_fair_shares(budget, slots, queries).await.map_err(|e| DataFusionError::External(Box::new(e)))?;
+
+            let regular_slots = budget.vcores.saturating_sub(count_spare_slots(slots));
+            if bound.is_empty() && regular_slots > 0 && !self.is_speculation_disabled.load(Ordering::Relaxed) {
+                tasks.extend(bind_straggler(&budget.executor_id, regular_slots, &running_jobs).await);
             }
+            tasks.extend(bound);
         }
         Ok(tasks)
     }
@@ -130,9 +129,9 @@ async fn select_harmless_queries<'a>(
 }
 
 /// Gives an idle worker a second attempt of a straggler. Python code is left out, because it has its own timeouts.
-async fn bind_straggler(budget: &mut AvailableVcores, queries: &HashMap<JobId, JobInfoCache>) -> Option<BoundTask> {
+async fn bind_straggler(executor_id: &str, slots: u32, queries: &HashMap<JobId, JobInfoCache>) -> Option<BoundTask> {
     for query in queries.values() {
-        if has_task_on(query, &budget.executor_id).await {
+        if has_task_on(query, executor_id).await {
             return None;
         }
     }
@@ -142,23 +141,62 @@ async fn bind_straggler(budget: &mut AvailableVcores, queries: &HashMap<JobId, J
         }
         let mut graph = query.execution_graph.write().await;
         let attempts = TaskAttempts::of(&graph).filter(|attempts| !attempts.is_suspect());
-        if let Some(task) = attempts.and_then(|attempts| attempts.speculate(&mut graph, &budget.executor_id, budget.vcores)) {
-            budget.vcores -= task.vcores_consumed;
-            return Some((budget.executor_id.clone(), task));
+        if let Some(task) = attempts.and_then(|attempts| attempts.speculate(&mut graph, executor_id, slots)) {
+            return Some((executor_id.to_owned(), task));
         }
     }
     None
 }
 
-/// Returns whether a query has a long-running task on a worker. The time counts from scheduling, so this is true before
-/// the worker adds a spare slot.
-async fn has_long_task(query: &JobInfoCache, executor_id: &str) -> bool {
-    let threshold_ms = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(LONG_TASK_TIME).as_millis();
+/// Assigns tasks of the queries to a worker with this many regular slots.
+async fn bind_fair_shares(
+    budget: &mut AvailableVcores,
+    slots: u32,
+    mut queries: Vec<(&JobId, &JobInfoCache)>,
+) -> ballista_core::error::Result<Vec<BoundTask>> {
+    queries.sort_by(|left, right| left.0.as_str().cmp(right.0.as_str()));
+    let mut requests = Vec::new();
+    for (_, query) in &queries {
+        requests.push(describe_request(query, &budget.executor_id).await);
+    }
+
+    // Only Ballista knows how many tasks a query has. The slots that one leaves are allocated again without it.
+    let mut tasks = Vec::new();
+    let mut has_leftovers = true;
+    while std::mem::take(&mut has_leftovers) {
+        let granted = allocate_slots(slots, budget.vcores, &requests);
+        for (index, vcores) in granted.into_iter().enumerate().filter(|(_, vcores)| *vcores > 0) {
+            let (id, query) = queries[index];
+            let share = AvailableVcores { vcores, executor_id: budget.executor_id.clone() };
+            let bound = bind_round_robin(&share, HashMap::from([(id.clone(), query.clone())])).await?;
+            let used: u32 = bound.iter().map(|(_, task)| task.vcores_consumed).sum();
+            budget.vcores -= used;
+            tasks.extend(bound);
+
+            let request = &mut requests[index];
+            request.running += used;
+            request.has_short_task |= used > 0;
+            request.wants_more = used == vcores;
+            has_leftovers |= used < vcores;
+        }
+    }
+    Ok(tasks)
+}
+
+/// Returns the claim of a query, and its tasks on a worker.
+async fn describe_request(query: &JobInfoCache, executor_id: &str) -> SlotRequest {
+    let threshold_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().saturating_sub(LONG_TASK_TIME.0.into());
     let graph = query.execution_graph.read().await;
-    graph.stages().values().flat_map(|stage| stage.task_infos().unwrap_or_default()).any(|task| {
-        task.scheduled_time <= threshold_ms
-            && matches!(&task.task_status, Status::Running(running) if running.executor_id == executor_id)
-    })
+    let claim = read_claim(&query_settings(&graph.session_config()));
+    let mut request = SlotRequest { claim, running: 0, has_short_task: false, wants_more: true };
+    let running_stages = graph.stages().values().filter(|stage| matches!(stage, ExecutionStage::Running(_)));
+    for task in running_stages.flat_map(|stage| stage.task_infos().unwrap_or_default()) {
+        if matches!(&task.task_status, Status::Running(running) if running.executor_id == executor_id) {
+            request.running += task.vcores_consumed;
+            request.has_short_task |= task.scheduled_time > threshold_ms;
+        }
+    }
+    request
 }
 
 /// Applies Ballista's own policy to one worker. That policy is public only through a cluster state.

@@ -8,11 +8,15 @@ pub(crate) mod graph;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use sheaf_data_storage::error::DataError;
 
 use crate::protocol::stage_metrics::StageMetrics;
 pub(crate) use graph::collect_stage_progress;
+
+/// The time without a task from which a query counts as waiting for a slot.
+const MIN_SLOT_WAIT: Duration = Duration::from_secs(1);
 
 /// A shared handle to the progress of one query, across all of its attempts. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -28,6 +32,8 @@ pub struct QueryProgressSnapshot {
     /// A line for each lost or speculative task, in order.
     pub(crate) events: Vec<String>,
     pub(crate) losses: WorkerLosses,
+    /// The time since which the query has had tasks to run, and has neither run nor finished one.
+    stalled_since: Option<Instant>,
 }
 
 /// The workers that were lost while a query ran.
@@ -160,6 +166,19 @@ impl QueryProgressSnapshot {
     pub fn unfinished_tasks(&self) -> u64 {
         let running = self.stages.iter().filter(|stage| stage.state == StageState::Running);
         running.map(|stage| u64::from(stage.tasks.saturating_sub(stage.tasks_done))).sum()
+    }
+
+    /// Returns whether no worker has had a task slot for the query for a while.
+    pub fn waits_for_slot(&self) -> bool {
+        self.stalled_since.is_some_and(|since| since.elapsed() >= MIN_SLOT_WAIT) && self.unfinished_tasks() > 0
+    }
+
+    pub(crate) fn set_stages(&mut self, stages: Vec<QueryStageProgress>) {
+        let count_done = |stages: &[QueryStageProgress]| stages.iter().map(|stage| stage.tasks_done).sum::<u32>();
+        let is_stalled =
+            count_done(&stages) == count_done(&self.stages) && stages.iter().all(|stage| stage.running_executors.is_empty());
+        self.stalled_since = is_stalled.then(|| self.stalled_since.unwrap_or_else(Instant::now));
+        self.stages = stages;
     }
 
     /// Marks all unfinished stages as stopped.

@@ -43,6 +43,8 @@ pub(crate) struct TaskWriter {
     /// Present if the output is the result of the query.
     pub(crate) results: Option<HeldResults>,
     pub(crate) token: CancellationToken,
+    /// The runtime on which the partitions are computed.
+    pub(crate) runtime: tokio::runtime::Handle,
 }
 
 /// The output that the partitions of a task share.
@@ -85,12 +87,9 @@ impl TaskWriter {
         let mut running = JoinSet::new();
         loop {
             for partition in partitions.by_ref().take(concurrency - running.len()) {
-                running.spawn(Arc::clone(self).write_partition(
-                    partition,
-                    Arc::clone(&format),
-                    Arc::clone(&output),
-                    Arc::clone(context),
-                ));
+                let write =
+                    Arc::clone(self).write_partition(partition, Arc::clone(&format), Arc::clone(&output), Arc::clone(context));
+                running.spawn_on(write, &self.runtime);
             }
             let Some(finished) = running.join_next().await else { break };
             finished.map_err(|error| exec_datafusion_err!("{error}"))??;

@@ -1,13 +1,13 @@
 //! Cooperative cancellation and yielding for running plans.
 //!
 //! A Tokio task can be aborted only when it yields, and an expanding join can compute for a long time without polling
-//! its input. Wrapper operators therefore check a cancellation token and yield to the runtime periodically. They are
-//! inserted when a task starts and are never serialized.
+//! its input. Wrapper operators therefore check a cancellation token and yield to the runtime periodically. They
+//! also pause while another namespace is owed the threads. They are inserted when a task starts and are never serialized.
 
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
@@ -18,7 +18,9 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
-use futures::{Stream, StreamExt};
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream, StreamExt};
+use sheaf_cluster_runtime::lanes::WorkerLane;
 use sheaf_sql_core::traversal::TreeTraversal;
 use sheaf_sql_core::unary;
 use sheaf_sql_operators::scan::row_positions::RowPositionExec;
@@ -26,6 +28,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Time for which a stream may run before it yields to other tasks.
 const YIELD_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time for which a stream may run after its start or a pause.
+const MIN_TURN: Duration = Duration::from_millis(10);
 
 /// The maximum number of operators between two wrappers.
 ///
@@ -38,8 +43,13 @@ const STACK_RESERVE: usize = 1 << 20;
 const STACK_SEGMENT: usize = 8 << 20;
 
 /// Makes a plan cancellable by wrapping its leaves, its joins and its root.
-pub(crate) fn make_cancellable(plan: Arc<dyn ExecutionPlan>, token: &CancellationToken) -> Result<Arc<dyn ExecutionPlan>> {
-    let wrap_input = |input| Arc::new(CancellableExec { input, token: token.clone() }) as Arc<dyn ExecutionPlan>;
+pub(crate) fn make_cancellable(
+    plan: Arc<dyn ExecutionPlan>,
+    token: &CancellationToken,
+    lane: &WorkerLane,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let wrap_input =
+        |input| Arc::new(CancellableExec { input, token: token.clone(), lane: lane.clone() }) as Arc<dyn ExecutionPlan>;
     let mut operator_count = 0_usize;
     let wrap = |node: Arc<dyn ExecutionPlan>| {
         // This operator reads the configuration of its scan, so the wrapper of the scan moves above it.
@@ -69,11 +79,12 @@ pub(crate) fn make_cancellable(plan: Arc<dyn ExecutionPlan>, token: &Cancellatio
 struct CancellableExec {
     input: Arc<dyn ExecutionPlan>,
     token: CancellationToken,
+    lane: WorkerLane,
 }
 
 impl CancellableExec {
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        Ok(Self { input, token: self.token.clone() })
+        Ok(Self { input, token: self.token.clone(), lane: self.lane.clone() })
     }
 }
 
@@ -96,7 +107,15 @@ impl ExecutionPlan for CancellableExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || self.input.execute(partition, context))?;
-        Ok(Box::pin(CancellableStream { input, token: self.token.clone(), last_yield: Instant::now() }))
+        Ok(Box::pin(CancellableStream {
+            input,
+            token: self.token.clone(),
+            lane: self.lane.clone(),
+            pause: None,
+            has_pending_input: false,
+            resumed_at: Instant::now(),
+            last_yield: Instant::now(),
+        }))
     }
 }
 
@@ -104,6 +123,10 @@ impl ExecutionPlan for CancellableExec {
 struct CancellableStream {
     input: SendableRecordBatchStream,
     token: CancellationToken,
+    lane: WorkerLane,
+    pause: Option<BoxFuture<'static, ()>>,
+    has_pending_input: bool,
+    resumed_at: Instant,
     /// The time at which the stream last yielded.
     last_yield: Instant,
 }
@@ -116,6 +139,17 @@ impl Stream for CancellableStream {
         if this.token.is_cancelled() {
             return Poll::Ready(Some(Err(DataFusionError::External(Box::new(BallistaError::Cancelled)))));
         }
+        // Wrappers are nested. One whose input has paused must not pause again when that resumes.
+        if this.pause.is_none() && !this.has_pending_input && this.lane.must_pause() && this.resumed_at.elapsed() >= MIN_TURN {
+            let lane = this.lane.clone();
+            this.pause = Some(async move { lane.pause().await }.boxed());
+        }
+        if let Some(pause) = &mut this.pause {
+            ready!(pause.poll_unpin(context));
+            this.pause = None;
+            this.resumed_at = Instant::now();
+            this.last_yield = Instant::now();
+        }
         if this.last_yield.elapsed() >= YIELD_INTERVAL {
             this.last_yield = Instant::now();
             context.waker().wake_by_ref();
@@ -126,6 +160,7 @@ impl Stream for CancellableStream {
         if poll.is_pending() {
             this.last_yield = Instant::now();
         }
+        this.has_pending_input = poll.is_pending();
         poll
     }
 }
