@@ -108,6 +108,7 @@ impl EmbeddedCluster {
             enrollment: None,
             worker_timeout: Duration::from_secs(10),
             max_running_jobs: options.running_jobs,
+            memory_bytes: None,
             speculation: options.speculation,
             low_memory_queries: options.low_memory_queries,
             replicate_after: DEFAULT_REPLICATION_DELAY,

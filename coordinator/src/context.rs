@@ -33,6 +33,7 @@ pub(crate) use self::scopes::NamespaceStore;
 use crate::catalog::outputs::TableOutput;
 use crate::event_loop::LoopHandle;
 use crate::job_events::JobFeeds;
+use crate::memory_guard::MemoryGuard;
 use crate::monitoring::fleet_status::FleetHandle;
 use crate::monitoring::metrics::CoordinatorMetrics;
 use crate::monitoring::program_usage::ProgramAction;
@@ -84,6 +85,8 @@ pub struct CoordinatorContext {
     pub(crate) store_health: StoreHealth,
     /// The usage accounts and the status of the autoscaler.
     pub(crate) fleet: FleetHandle,
+    /// The memory that each job and query takes in this process.
+    pub(crate) memory: MemoryGuard,
     /// The fair-share weights of the namespaces that do not have the default of 1.
     pub namespace_weights: Arc<BTreeMap<String, u32>>,
     /// Time between checkpoints.

@@ -15,6 +15,7 @@ pub mod event_loop;
 pub mod fleet;
 pub mod job_events;
 pub mod jobs;
+mod memory_guard;
 pub mod monitoring;
 pub mod plan_cache;
 pub mod replicated_state;

@@ -85,6 +85,8 @@ pub struct CoordinatorOptions {
     pub worker_timeout: Duration,
     /// The maximum number of concurrently running jobs.
     pub max_running_jobs: usize,
+    /// The resident memory in bytes above which the job or query that has taken the most fails.
+    pub memory_bytes: Option<u64>,
     /// Enables speculative execution: rerun a slow worker's shards on idle workers, and assign it fewer shards.
     pub speculation: bool,
     /// Plans every query for the least memory from the start.

@@ -73,6 +73,10 @@ pub struct NamespaceArgs {
     /// Maximum number of ad-hoc queries that run at once; further ones are queued [default of a new namespace: 16]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_running_queries: Option<u32>,
+    /// Time after which an ad-hoc query or a statement fails, such as 10m, or `unlimited`, which is the default of a new
+    /// namespace
+    #[arg(long, value_name = "TIME", value_parser = parse_time_limit)]
+    pub max_query_time: Option<Duration>,
     /// Maximum total size of the tables that clients have uploaded [default of a new namespace: 100GiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub max_upload_size: Option<u64>,
@@ -160,6 +164,11 @@ pub struct UsageArgs {
 /// Parses a budget. `unlimited` gives 0, which stands for no limit in the protocol.
 fn parse_budget(text: &str) -> Result<f64, String> {
     if text == "unlimited" { Ok(0.0) } else { super::cluster::parse_amount(text) }
+}
+
+/// Parses a time limit. `unlimited` gives 0, which stands for no limit in the protocol.
+fn parse_time_limit(text: &str) -> Result<Duration, String> {
+    if text == "unlimited" { Ok(Duration::ZERO) } else { duration(text).map(|limit| limit.max(Duration::from_millis(1))) }
 }
 
 /// Parses a quota. `unlimited` gives 0, which stands for no limit in the protocol.

@@ -116,9 +116,13 @@ pub struct CoordinatorArgs {
     /// Also stop the running jobs, queries and previews of a namespace that has spent its monthly budget
     #[arg(long)]
     pub hard_budgets: bool,
-    /// Maximum number of concurrently running jobs
+    /// Number of job slots. A created namespace can always run one job, and each namespace this many short statements
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
     pub running_jobs: u32,
+    /// Memory of the process above which the job or query that has taken the most fails [default: 70% of the machine or
+    /// cgroup]
+    #[arg(long, value_parser = parse_size, value_name = "SIZE")]
+    pub memory: Option<u64>,
     /// Heartbeat timeout after which a worker is considered lost
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub worker_timeout: Duration,

@@ -21,6 +21,7 @@ const NAMESPACE_COLUMNS: &[&str] = &[
     "max_running_jobs",
     "max_queued_jobs",
     "max_running_queries",
+    "max_query_seconds",
     "max_upload_bytes",
     "monthly_budget",
     "allow_python",
@@ -99,6 +100,7 @@ pub async fn namespaces(command: NamespacesCommand) -> Result<ExitReason, Comman
                 max_running_queries: args.max_running_queries.unwrap_or(0),
                 max_upload_bytes: args.max_upload_size.map_or(0, |bytes| bytes.max(1)),
                 monthly_budget: args.monthly_budget.unwrap_or(0.0),
+                max_query_ms: args.max_query_time.map_or(0, |limit| limit.as_millis() as u64),
             });
             let request = args.request;
             let response = connect(&request).await?.create_namespace(v1::CreateNamespaceRequest { namespace }).await?;
@@ -114,6 +116,7 @@ pub async fn namespaces(command: NamespacesCommand) -> Result<ExitReason, Comman
                 max_running_queries: args.max_running_queries,
                 max_upload_bytes: args.max_upload_size.map(|bytes| bytes.max(1)),
                 monthly_budget: args.monthly_budget,
+                max_query_ms: args.max_query_time.map(|limit| limit.as_millis() as u64),
             };
             let request = args.request;
             let response = connect(&request).await?.update_namespace(update).await?;
@@ -215,6 +218,7 @@ fn namespace_json(namespace: &v1::NamespaceSummary) -> Value {
         "max_running_jobs": limit(namespace.max_running_jobs),
         "max_queued_jobs": limit(namespace.max_queued_jobs),
         "max_running_queries": namespace.max_running_queries,
+        "max_query_seconds": (namespace.max_query_ms > 0).then_some(namespace.max_query_ms as f64 / 1e3),
         "max_upload_bytes": namespace.max_upload_bytes,
         "monthly_budget": (namespace.monthly_budget > 0.0).then_some(namespace.monthly_budget),
         "allow_python": namespace.allow_python,

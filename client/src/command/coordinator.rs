@@ -56,6 +56,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         enrollment: args.pki.clone().map(EnrollmentOptions::in_directory),
         worker_timeout: args.worker_timeout,
         max_running_jobs: args.running_jobs as usize,
+        memory_bytes: Some(args.memory.unwrap_or_else(|| default_worker_memory(1))),
         speculation: args.speculation.is_on(),
         low_memory_queries: args.low_memory_queries.is_on(),
         replicate_after: args.replicate_after,

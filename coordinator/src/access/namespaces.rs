@@ -44,6 +44,9 @@ pub struct NamespaceSettings {
     /// The cost per calendar month from which it can start no more jobs or queries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monthly_budget: Option<f64>,
+    /// The time after which its ad-hoc queries and statements fail, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_query_ms: Option<u64>,
 }
 
 impl NamespaceSettings {

@@ -34,6 +34,7 @@ use self::fallback::ExchangeFallback;
 use self::leased_state::{AlgorithmState, LoopPolicy};
 use self::merging::{MergedValue, StepMerger};
 use crate::event_loop::{KeyedPayload, LoopHandle, LoopInput, ReadyStep};
+use crate::memory_guard::MemoryAccount;
 use crate::stages::aggregator_handle::{AggregatorCommand, LoopResult, StageAggregator, StageOutput, StepOffer};
 use crate::stages::merge_pool::MergePool;
 use crate::stages::stage_progress::CheckpointSchedule;
@@ -84,6 +85,7 @@ pub fn start_aggregator(
         fallback: ExchangeFallback::default(),
         loops: LoopPolicy::default(),
         checkpoint_schedule: schedule,
+        memory: MemoryAccount::current(),
         events,
     };
     let run = move || {
@@ -119,6 +121,7 @@ struct AggregatorThread {
     fallback: ExchangeFallback,
     loops: LoopPolicy,
     checkpoint_schedule: Option<Arc<CheckpointSchedule>>,
+    memory: MemoryAccount,
     events: LoopHandle,
 }
 
@@ -130,12 +133,15 @@ impl AggregatorThread {
         checkpoint_state: Option<Vec<u8>>,
         inbox: &mpsc::Receiver<AggregatorCommand>,
     ) -> Result<(), ExecutionError> {
+        let start = self.memory.charge();
         self.state = match (checkpoint_state, &self.program) {
             (Some(state), Some(program)) => Some(AlgorithmState::Decoded(program.load(&state)?)),
             (None, Some(program)) => Some(AlgorithmState::Decoded(program.start()?)),
             (_, None) => None,
         };
+        drop(start);
         while let Ok(command) = inbox.recv() {
+            let _command = self.memory.charge();
             match command {
                 AggregatorCommand::Begin(offer) => self.announce(offer, None)?,
                 AggregatorCommand::Merge(shards, value) => self.merger.insert(shards, value)?,

@@ -1,6 +1,7 @@
 //! The supervisor of the job drivers: starts and stops them, and decides what follows when one ends.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 
 use futures::{FutureExt as _, TryFutureExt as _};
@@ -180,11 +181,19 @@ async fn run_until_stopped(
         output.result.store_requests = (requests > 0).then_some(StoreRequests { requests, bytes, rounds });
         output
     });
+    let memory = context.memory.open_account();
+    // The scheduler stops the job, because it must not be interrupted during a commit.
+    let fail_on_eviction = async {
+        let message = memory.wait_for_eviction().await;
+        context.events.send(LoopInput::Event(SchedulerEvent::LimitReached { job: job.clone(), message }));
+        std::future::pending::<Infallible>().await
+    };
     tokio::select! {
         // A job that is already stopped must not start.
         biased;
         Some(reason) = stop_gate.wait_for_stop(stop_receiver) => Err(reason),
-        result = AssertUnwindSafe(Box::pin(run)).catch_unwind() => {
+        never = fail_on_eviction => match never {},
+        result = AssertUnwindSafe(memory.track(Box::pin(run))).catch_unwind() => {
             result.unwrap_or_else(|_| Err(ExecutionError::internal("the job's driver panicked"))).map_err(DriverStopReason::Fail)
         }
     }

@@ -29,7 +29,7 @@ impl BudgetWatch {
             workload.demand.is_over_budget = true;
             if let Some(job) = workload.job.clone().filter(|_| is_fresh && context.fleet.has_hard_budgets) {
                 let message = format!("the job was stopped, because {refusal}");
-                context.events.send(LoopInput::Event(SchedulerEvent::BudgetSpent { job, message }));
+                context.events.send(LoopInput::Event(SchedulerEvent::LimitReached { job, message }));
             }
         }
     }

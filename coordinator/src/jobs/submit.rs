@@ -96,6 +96,11 @@ impl SubmitOptions {
         Ok(Self { key, namespace, priority, deadline_ms })
     }
 
+    /// Sets the time after its submission at which the job fails.
+    pub fn set_deadline(&mut self, deadline_ms: Option<u64>) {
+        self.deadline_ms = deadline_ms;
+    }
+
     /// Returns the job that was already submitted with this key, if any.
     pub async fn find_existing_job(&self, context: &CoordinatorContext) -> Result<Option<JobId>, ExecutionError> {
         context.read(|jobs| jobs.0.jobs_by_key.get(&self.key).cloned()).await
@@ -137,7 +142,12 @@ pub async fn submit(
     // All steps of validation see one state of the catalog and of each table, which a statement has already read.
     let stores = context.execution.stores.with_reads_of(caller_stores);
     let validation = Box::new(context.with_execution(context.execution.with_extracts(&schemas)).with_stores(stores));
-    let validated = validation.execution.stores.meter().scope(Box::pin(validate_request(&validation, spec, accepted_at))).await;
+    let memory = context.memory.open_account();
+    let meter = validation.execution.stores.meter();
+    let validated = tokio::select! {
+        validated = meter.scope(memory.track(Box::pin(validate_request(&validation, spec, accepted_at)))) => validated,
+        message = memory.wait_for_eviction() => Err(ExecutionError::new(ExecutionErrorKind::Job, message)),
+    };
     schemas.remove(&context.execution.stores).await;
     let spec = match validated {
         Ok(spec) => spec,

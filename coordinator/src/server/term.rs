@@ -48,6 +48,7 @@ use crate::event_loop::{EventLoop, LoopInput, ReduceScatterMode, channel};
 use crate::fleet::{FleetManager, LaunchTemplate};
 use crate::job_events::JobFeeds;
 use crate::jobs::{job_activity, job_log};
+use crate::memory_guard::MemoryGuard;
 use crate::monitoring::fleet_status::FleetHandle;
 use crate::monitoring::metrics::CoordinatorMetrics;
 use crate::monitoring::query_registry::QueryRegistry;
@@ -320,6 +321,7 @@ async fn start_leading(
         metrics,
         store_health,
         fleet,
+        memory: MemoryGuard::start(options.memory_bytes).context("start the thread that limits the memory")?,
         namespace_weights: Arc::new(options.namespace_weights.clone()),
         checkpoint_interval: options.checkpoint_interval,
         is_durable: !options.state_is_scratch,

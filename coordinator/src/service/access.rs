@@ -101,6 +101,7 @@ impl AccessService for AccessServiceImpl {
             max_running_queries,
             max_upload_bytes,
             monthly_budget,
+            max_query_ms,
         } = request.into_inner().namespace.unwrap_or_default();
         let create = async move {
             check_locations(&context, &mut allowed_locations)?;
@@ -115,6 +116,7 @@ impl AccessService for AccessServiceImpl {
                 max_running_queries,
                 max_upload_bytes,
                 monthly_budget: decode_budget(&context, monthly_budget)?,
+                max_query_ms: Some(max_query_ms).filter(|ms| *ms > 0),
             };
             namespaces::create_namespace(&context, caller.name(), &name, &settings).await?;
             Ok(encode_namespace(name, settings))
@@ -137,6 +139,7 @@ impl AccessService for AccessServiceImpl {
             max_running_queries,
             max_upload_bytes,
             monthly_budget,
+            max_query_ms,
         } = request.into_inner();
         let monthly_budget = monthly_budget.map(|budget| decode_budget(&context, budget)).transpose()?;
         let update = async move {
@@ -152,6 +155,7 @@ impl AccessService for AccessServiceImpl {
                 settings.max_running_queries = max_running_queries.map_or(settings.max_running_queries, decode_limit);
                 settings.max_upload_bytes = max_upload_bytes.or(settings.max_upload_bytes).filter(|bytes| *bytes > 0);
                 settings.monthly_budget = monthly_budget.unwrap_or(settings.monthly_budget);
+                settings.max_query_ms = max_query_ms.or(settings.max_query_ms).filter(|ms| *ms > 0);
                 settings.allow_python = allow_python.unwrap_or(settings.allow_python);
             };
             let settings = namespaces::update_namespace(&context, caller.name(), &name, change).await?;
@@ -254,7 +258,7 @@ fn encode_namespace(name: String, settings: NamespaceSettings) -> v1::NamespaceS
     let encode_limit = |limit: Option<usize>| limit.map_or(0, |limit| u32::try_from(limit).unwrap_or(u32::MAX));
     let (max_running_jobs, max_queued_jobs) = (encode_limit(settings.max_running_jobs), encode_limit(settings.max_queued_jobs));
     let (max_running_queries, max_upload_bytes) = (encode_limit(Some(settings.query_limit())), settings.upload_limit());
-    let NamespaceSettings { allowed_locations, allow_python, monthly_budget, .. } = settings;
+    let NamespaceSettings { allowed_locations, allow_python, monthly_budget, max_query_ms, .. } = settings;
     v1::NamespaceSummary {
         name,
         allowed_locations,
@@ -264,6 +268,7 @@ fn encode_namespace(name: String, settings: NamespaceSettings) -> v1::NamespaceS
         max_running_queries,
         max_upload_bytes,
         monthly_budget: monthly_budget.unwrap_or(0.0),
+        max_query_ms: max_query_ms.unwrap_or(0),
     }
 }
 

@@ -112,10 +112,11 @@ impl QueryService for QueryServiceImpl {
         let enter_namespace = async { tenancy::enter_namespace(&self.context, namespace).await.map_err(internal_status) };
         let context = self.context.serve_as_leader(enter_namespace).await?;
         let info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
-        let query = DecodedQuery::decode(request.into_inner(), caller.name(), &self.statement_locks)?;
-        let limit = self.context.serve_as_leader(tenancy::find_settings(&context)).await?.query_limit();
+        let mut query = DecodedQuery::decode(request.into_inner(), caller.name(), &self.statement_locks)?;
+        let settings = self.context.serve_as_leader(tenancy::find_settings(&context)).await?;
+        query.limit_time(settings.max_query_ms);
         self.context.serve_as_leader(async { tenancy::check_spending(&context).await.map_err(quota_status) }).await?;
-        let ticket = self.slots.admit(context.namespace().unwrap_or_default(), limit)?;
+        let ticket = self.slots.admit(context.namespace().unwrap_or_default(), settings.query_limit())?;
         let (responses, stream) = mpsc::channel(RESPONSE_BUFFER);
         let registration = self.context.query_registry.register(QueryOwner::AdHoc(info));
         tokio::spawn(serve_query(context, caller, query, QueryStream { responses, ticket, registration }));
@@ -131,6 +132,8 @@ struct DecodedQuery {
     code: Job,
     max_rows: u64,
     max_bytes: u64,
+    /// The time limit of the namespace.
+    max_ms: Option<u64>,
     explain: bool,
     /// The `EXPLAIN` keywords that were removed from the statement.
     explain_mode: Option<ExplainMode>,
@@ -195,11 +198,20 @@ impl DecodedQuery {
             code,
             max_rows: zero_to_unlimited(max_rows),
             max_bytes: zero_to_unlimited(max_bytes),
+            max_ms: None,
             explain,
             explain_mode,
             syntax_error,
             statement,
         })
+    }
+
+    /// Limits the time of the query, and of the job that a statement may start.
+    fn limit_time(&mut self, max_ms: Option<u64>) {
+        self.max_ms = max_ms;
+        if let Some(statement) = &mut self.statement {
+            statement.1.options.set_deadline(max_ms);
+        }
     }
 }
 
@@ -211,22 +223,27 @@ fn parse_json<T: DeserializeOwned + Default>(field: &str, text: &str) -> Result<
     serde_json::from_slice(text.as_bytes()).map_err(|e| Status::invalid_argument(format!("malformed {field}: {e}")))
 }
 
-/// Runs a query until it completes, the client disconnects, it is cancelled, the caller loses access, or the term
-/// ends.
+/// Runs a query until it completes, the client disconnects, it is cancelled, it reaches a limit, the caller loses
+/// access, or the term ends.
 async fn serve_query(context: CoordinatorContext, caller: Caller, query: DecodedQuery, stream: QueryStream) {
     let QueryStream { responses, registration, .. } = &stream;
     let extracts = ExtractScope::temporary(&context.store_root, query.explain.then_some(0));
     let context = context.with_execution(context.execution.with_extracts(&extracts));
+    let namespace = query.namespace.clone();
+    let max_ms = query.max_ms;
+    let memory = context.memory.open_account();
     let outcome = tokio::select! {
         biased;
         () = responses.closed() => return extracts.remove(&context.execution.stores).await,
         () = context.closing.cancelled() => Err(context.step_down_status()),
         status = caller.revoked() => Err(status),
         status = tenancy::wait_for_hard_limit(&context) => Err(status),
+        status = tenancy::wait_for_time_limit(&namespace, max_ms) => Err(status),
+        message = memory.wait_for_eviction() => Err(Status::resource_exhausted(message)),
         () = registration.cancel.cancelled() => {
             Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel`, in `sheaf top` or in the web UI", registration.id)))
         }
-        outcome = execute_query(&context, query, &stream) => match outcome {
+        outcome = memory.track(Box::pin(execute_query(&context, query, &stream))) => match outcome {
             // Workers leave a deposed leader, which can fail the query before the term is closed.
             Err(status) => Err(if context.has_term_ended().await { context.step_down_status() } else { status }),
             Ok(end_state) => Ok(end_state),

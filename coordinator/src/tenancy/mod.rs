@@ -23,7 +23,7 @@ pub use documents::{find_worker_documents, share_documents};
 pub use locations::{check_job_outputs, check_locations, namespace_directory, resolve_namespace};
 pub use quotas::{
     SPENDING_CHECK_INTERVAL, apply_quotas, check_budget, check_spending, check_upload_quota, describe_spent_budget,
-    find_settings, reserve_queue_slot, wait_for_hard_limit,
+    find_settings, reserve_queue_slot, wait_for_hard_limit, wait_for_time_limit,
 };
 pub use scope::{
     create_spec_reference, enter_job_namespace, enter_namespace, find_job_store, list_stores, load_spec, open_job_store,

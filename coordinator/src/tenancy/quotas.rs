@@ -95,6 +95,17 @@ pub async fn wait_for_hard_limit(context: &CoordinatorContext) -> Status {
     }
 }
 
+/// Waits until a query that starts now has used up the time that its namespace allows, and returns its error.
+pub async fn wait_for_time_limit(namespace: &str, max_query_ms: Option<u64>) -> Status {
+    let Some(limit) = max_query_ms.map(Duration::from_millis) else { return std::future::pending().await };
+    tokio::time::sleep(limit).await;
+    Status::resource_exhausted(format!(
+        "the query has run for {} s, which is the limit of namespace {namespace}; submit it as a job, or ask a cluster \
+         administrator to raise --max-query-time with `sheaf namespaces update`",
+        limit.as_secs_f64()
+    ))
+}
+
 /// Returns the settings of the namespace of a scoped context, and the defaults for the cluster-wide one.
 pub async fn find_settings(context: &CoordinatorContext) -> Result<NamespaceSettings, Status> {
     let Some(namespace) = context.namespace() else { return Ok(NamespaceSettings::default()) };

@@ -78,8 +78,8 @@ pub enum SchedulerEvent {
         /// The job.
         job: JobId,
     },
-    /// The job's namespace has spent a hard budget, so the job fails.
-    BudgetSpent {
+    /// The job fails, because it has reached a limit that the coordinator enforces, such as a hard budget.
+    LimitReached {
         /// The job.
         job: JobId,
         /// The error message for the user.

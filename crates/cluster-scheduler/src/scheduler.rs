@@ -135,7 +135,7 @@ impl SchedulerStateMachine {
                     out.push(SchedulerCommand::CancelJob { job });
                 }
             }
-            SchedulerEvent::BudgetSpent { job, message } => self.fail_job(&job, FailKind::Job, message, out),
+            SchedulerEvent::LimitReached { job, message } => self.fail_job(&job, FailKind::Job, message, out),
             SchedulerEvent::JobEnded { job } => {
                 self.close_stages(&job, out);
                 self.finish_drains(out);

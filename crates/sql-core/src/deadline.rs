@@ -2,8 +2,9 @@
 //!
 //! Planning never awaits anything, so a timer cannot interrupt it. Instead, the deadline is checked at each table in a
 //! FROM clause, and before each application of an optimizer rule. Each phase (SQL planning, logical optimization and
-//! physical planning) has its own deadline.
+//! physical planning) has its own deadline, and its own limit on the constants that it computes.
 
+use std::cell::Cell;
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -23,21 +24,38 @@ use crate::blocking::run_blocking;
 
 /// The time that one phase of planning may take.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The total size of the values that functions may generate in one phase. Larger constants are left to the workers.
+const MAX_CONSTANT_BYTES: u128 = 64 << 20;
 
 tokio::task_local! {
     /// The time by which the current phase of planning must end.
     pub static DEADLINE: Instant;
+    /// The size of the values that functions have generated in this phase.
+    static CONSTANT_BYTES: Cell<u128>;
 }
 
 /// Runs a phase of planning with a deadline. Other tasks of the runtime keep running meanwhile.
 pub async fn with_deadline<T>(phase: impl Future<Output = T>) -> T {
-    let mut phase = pin!(DEADLINE.scope(Instant::now() + PHASE_TIMEOUT, phase));
+    let mut phase = pin!(DEADLINE.scope(Instant::now() + PHASE_TIMEOUT, CONSTANT_BYTES.scope(Cell::new(0), phase)));
     poll_fn(|context| run_blocking(|| phase.as_mut().poll(context))).await
 }
 
 /// Optimizes a logical plan with a deadline.
 pub fn optimize(session: &SessionContext, plan: &LogicalPlan) -> Result<LogicalPlan> {
-    run_blocking(|| DEADLINE.sync_scope(Instant::now() + PHASE_TIMEOUT, || session.state().optimize(plan)))
+    let optimize = || CONSTANT_BYTES.sync_scope(Cell::new(0), || session.state().optimize(plan));
+    run_blocking(|| DEADLINE.sync_scope(Instant::now() + PHASE_TIMEOUT, optimize))
+}
+
+/// Fails if a function that is called during planning may not generate this many bytes. The optimizer then keeps the call.
+pub fn reserve_constant(bytes: u128) -> Result<()> {
+    let reserve = |used: &Cell<u128>| {
+        let total = used.get().saturating_add(bytes);
+        (total <= MAX_CONSTANT_BYTES).then(|| used.set(total)).is_some()
+    };
+    match CONSTANT_BYTES.try_with(reserve) {
+        Ok(false) => plan_err!("the constants of the query exceed {} MiB; put the values into a table", MAX_CONSTANT_BYTES >> 20),
+        Ok(true) | Err(_) => Ok(()),
+    }
 }
 
 /// Fails if the deadline of the current phase has passed.

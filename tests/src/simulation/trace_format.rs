@@ -40,7 +40,7 @@ pub(super) fn format_event(event: &SchedulerEvent) -> String {
         | SchedulerEvent::StepLoop(_)
         | SchedulerEvent::QuotasChanged { .. }
         | SchedulerEvent::ShortStatementFound { .. }
-        | SchedulerEvent::BudgetSpent { .. }
+        | SchedulerEvent::LimitReached { .. }
         | SchedulerEvent::CapabilitiesAnnounced { .. }
         | SchedulerEvent::RequirementSet { .. } => {
             format!("{event:?}")

@@ -47,6 +47,7 @@ pub fn options(dir: &Path, trust: ClusterCredentials) -> CoordinatorOptions {
         namespace_weights: Default::default(),
         namespace_limits: Default::default(),
         max_running_jobs: 1,
+        memory_bytes: None,
         speculation: true,
         low_memory_queries: false,
         replicate_after: Duration::from_secs(60),

@@ -103,6 +103,7 @@ impl ScalarUDFImpl for SizeLimitedFunc {
                 MAX_GENERATED_BYTES >> 20
             );
         }
+        sheaf_sql_core::deadline::reserve_constant(bytes)?;
         self.0.invoke_with_args(args)
     }
 }

@@ -194,6 +194,7 @@ pub(super) fn evaluate_rows_in(
         }
         results.push(result);
     }
+    sheaf_sql_core::deadline::reserve_constant(bytes as u128)?;
     build_array(results, result_type)
 }
 

@@ -183,7 +183,7 @@ impl ElementBudget {
                  generate shorter arrays, or join with range()"
             );
         }
-        Ok(())
+        sheaf_sql_core::deadline::reserve_constant(elements * bytes_each as u128)
     }
 }
 
