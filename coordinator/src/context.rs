@@ -31,6 +31,7 @@ use tonic::Status;
 pub use self::scopes::NamespaceScopes;
 pub(crate) use self::scopes::NamespaceStore;
 use crate::catalog::outputs::TableOutput;
+use crate::catalog::shared::{ForeignChange, SharedRead};
 use crate::event_loop::LoopHandle;
 use crate::job_events::JobFeeds;
 use crate::memory_guard::MemoryGuard;
@@ -157,6 +158,12 @@ pub struct AcceptedJobSpec {
     /// The tables that the job changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) table_outputs: Vec<TableOutput>,
+    /// The tables of other namespaces that the job changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) foreign_changes: Vec<ForeignChange>,
+    /// The grants that the job uses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) shared_reads: Vec<SharedRead>,
     /// The requests that validation has sent to object stores.
     #[serde(default)]
     pub validation_requests: RequestCounts,
@@ -186,6 +193,8 @@ impl AcceptedJobSpec {
             python_device: None,
             unresolved: None,
             table_outputs: Vec::new(),
+            foreign_changes: Vec::new(),
+            shared_reads: Vec::new(),
             validation_requests: RequestCounts::default(),
             is_statement: false,
         }

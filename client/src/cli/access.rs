@@ -103,8 +103,8 @@ pub enum RolesCommand {
     Grant {
         /// Name of the user
         user: String,
-        /// viewer (reads jobs, logs and triggers), editor (also submits, cancels and queries) or admin (also grants roles and
-        /// reads the audit log)
+        /// viewer (reads jobs, logs and triggers), analyst (also queries), editor (also submits, cancels and changes tables) or
+        /// admin (also grants roles and tables, and reads the audit log)
         role: NamespaceRole,
         /// A created namespace, or `*` for all namespaces; admin on `*` is a cluster administrator
         #[arg(long, value_name = "NAMESPACE")]

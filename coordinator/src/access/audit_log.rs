@@ -54,6 +54,12 @@ pub enum AuditAction {
     /// A change of the catalog, or a job that changes a table, was accepted. The object has the ID of the request or job, the
     /// operation and the name.
     TableChanged,
+    /// Another namespace read a table or view through a grant. The object has the ID of the query or job, the name and the reader.
+    TableRead,
+    /// A table, view or database was granted. The object is its name, and the detail the namespace that may read it.
+    TableGranted,
+    /// A grant was revoked. The object and the detail are the same.
+    TableRevoked,
     /// A trigger was added or replaced. The object is its name.
     TriggerPut,
     /// A trigger was removed. The object is its name.
@@ -103,10 +109,13 @@ pub struct AuditEvent {
 impl AuditEvent {
     /// Returns the key of the marker, if the action happens only once per object.
     fn marker_key(&self) -> Option<String> {
-        use AuditAction::{JobCancelled, JobRetried, JobSubmitted, ModelPromoted, ModelRolledBack, TableChanged};
+        use AuditAction::{JobCancelled, JobRetried, JobSubmitted, ModelPromoted, ModelRolledBack, TableChanged, TableRead};
         let namespace = self.namespace.as_deref().unwrap_or_default();
-        matches!(self.action, JobSubmitted | JobRetried | JobCancelled | ModelPromoted | ModelRolledBack | TableChanged)
-            .then(|| format!("{MARKER_PREFIX}{}/{namespace}/{}", self.action.name(), self.object))
+        matches!(
+            self.action,
+            JobSubmitted | JobRetried | JobCancelled | ModelPromoted | ModelRolledBack | TableChanged | TableRead
+        )
+        .then(|| format!("{MARKER_PREFIX}{}/{namespace}/{}", self.action.name(), self.object))
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `verifier.rs` | verifies API tokens for the authentication layer, on the leader and on followers |
 //! | `tokens.rs` | creates, lists and revokes API tokens |
 //! | `roles.rs` | the roles, and their grants to users |
+//! | `table_grants.rs` | the tables, views and databases that namespaces share |
 //! | `namespaces.rs` | the allowed locations and the quota of a namespace |
 //! | `audit_log.rs` | writes and reads audit records, and archives old ones in the store |
 //! | `entries.rs` | reads and updates JSON values in the replicated state |
@@ -17,6 +18,7 @@ mod caller;
 mod entries;
 pub mod namespaces;
 pub mod roles;
+pub(crate) mod table_grants;
 pub mod tokens;
 mod verifier;
 

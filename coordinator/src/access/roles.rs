@@ -28,9 +28,11 @@ const MAX_USER_BYTES: usize = 64;
 pub enum NamespaceRole {
     /// May read jobs, their logs, triggers and queries.
     Viewer,
-    /// May also submit, cancel and retry jobs, run queries and change triggers.
+    /// May also run queries that change nothing and run no code.
+    Analyst,
+    /// May also submit, cancel and retry jobs, and change tables and triggers.
     Editor,
-    /// May also grant and revoke roles, and read the audit log.
+    /// May also grant and revoke roles and tables, and read the audit log.
     Admin,
 }
 
@@ -38,6 +40,7 @@ impl fmt::Display for NamespaceRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Viewer => "viewer",
+            Self::Analyst => "analyst",
             Self::Editor => "editor",
             Self::Admin => "admin",
         })
@@ -48,8 +51,8 @@ impl FromStr for NamespaceRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let role = [Self::Viewer, Self::Editor, Self::Admin].into_iter().find(|role| role.to_string() == text);
-        role.ok_or_else(|| format!("unknown role `{text:.100}`; expected viewer, editor or admin"))
+        let role = [Self::Viewer, Self::Analyst, Self::Editor, Self::Admin].into_iter().find(|role| role.to_string() == text);
+        role.ok_or_else(|| format!("unknown role `{text:.100}`; expected viewer, analyst, editor or admin"))
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Each one is added under the name as it is written, so the user's SQL does not change. A name that the job declares hides the
 //! catalog's. One that nobody knows is left to the planner, which reports it with its position.
+//!
+//! A view of another namespace is expanded in its owner's catalog. The tables below it get names that the reader cannot guess.
 
 use futures::future::BoxFuture;
 use sheaf_data_formats::types::ColumnSpec;
@@ -11,10 +13,12 @@ use sheaf_job_spec::Job;
 use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
 use sheaf_model_registry::models::ModelRegistry;
 use sheaf_sql_spec::{PREPARED, SqlQuery};
+use sheaf_sql_syntax::model_calls::ModelCallScope;
 use sheaf_sql_syntax::references::{find_references, is_same_name, qualify_references};
 use sheaf_table_spec::{SqlDialect, TableFormat, TableSpec};
 
 use super::columns::select_no_rows;
+use super::shared::{SharedCatalog, SharedRead, find_shared};
 use super::state::{CATALOG_NAME, CatalogObject, CatalogState, TableOwnership, qualify, split_name, statement_error};
 use super::warehouse::Warehouse;
 
@@ -36,22 +40,48 @@ pub fn resolve_inputs<'a>(
     registry: &'a ModelRegistry,
     job: &'a mut Job,
 ) -> BoxFuture<'a, Result<(), ExecutionError>> {
+    Box::pin(async move { resolve_with_grants(stores, registry, &[], job).await.map(drop) })
+}
+
+/// Like [`resolve_inputs`], and also resolves the names that other namespaces have granted. Returns the reads of those.
+pub(crate) fn resolve_with_grants<'a>(
+    stores: &'a StoreRegistry,
+    registry: &'a ModelRegistry,
+    shared: &'a [SharedCatalog],
+    job: &'a mut Job,
+) -> BoxFuture<'a, Result<Vec<SharedRead>, ExecutionError>> {
     Box::pin(async move {
         follow_moved_tables(stores, registry, job).await?;
-        if !reads_catalog(job) {
-            return Ok(());
-        }
         let mut names = find_undeclared(job);
+        let mut reads = Vec::new();
         // A job inherits the tables of its model. Validation reports a model that cannot be read.
-        if !names.is_empty()
+        if !(names.is_empty() && shared.is_empty())
             && let Some(reference) = &job.model
             && let Ok(record) = registry.resolve(reference).await
         {
+            let inherited = record.job.tables.iter().filter(|table| !is_declared(&job.tables, &table.name, SqlDialect::Sheaf));
+            reads = find_inherited_reads(shared, inherited.collect()).await?;
             names.retain(|(name, dialect)| !is_declared(&record.job.tables, name, *dialect));
         }
-        let warehouse = Warehouse::open(stores, &registry.json_store().base, &job.catalog_settings())?;
-        resolve_names(&warehouse, &warehouse.load().await?, job, names).await
+        if reads_catalog(job) {
+            let warehouse = Warehouse::open(stores, &registry.json_store().base, &job.catalog_settings())?;
+            reads.extend(resolve_names(&warehouse, &warehouse.load().await?, shared, job, names).await?);
+        }
+        Ok(reads)
     })
+}
+
+/// Returns the reads of those tables of a model that are still granted, and still in the same place.
+async fn find_inherited_reads(shared: &[SharedCatalog], tables: Vec<&TableSpec>) -> Result<Vec<SharedRead>, ExecutionError> {
+    let mut reads = Vec::new();
+    for spec in tables {
+        let Some((catalog, object)) = spec.catalog_name.as_deref().and_then(|name| find_shared(shared, name)) else { continue };
+        let state = catalog.warehouse.load().await?;
+        if state.find_table(&object).is_some_and(|table| catalog.warehouse.locate(table) == spec.path) {
+            reads.push(catalog.describe_read(object, std::iter::once(spec))?);
+        }
+    }
+    Ok(reads)
 }
 
 /// Points the tables that a job has from a model to the locations that their names have now. Training again needs the
@@ -77,10 +107,15 @@ pub(crate) async fn follow_moved_tables(
     Ok(())
 }
 
-/// Like [`resolve_inputs`], with a given state of the catalog.
-pub(crate) async fn resolve_in_catalog(warehouse: &Warehouse, state: &CatalogState, job: &mut Job) -> Result<(), ExecutionError> {
+/// Like [`resolve_with_grants`], with a given state of the catalog.
+pub(crate) async fn resolve_in_catalog(
+    warehouse: &Warehouse,
+    state: &CatalogState,
+    shared: &[SharedCatalog],
+    job: &mut Job,
+) -> Result<Vec<SharedRead>, ExecutionError> {
     let names = find_undeclared(job);
-    resolve_names(warehouse, state, job, names).await
+    resolve_names(warehouse, state, shared, job, names).await
 }
 
 fn list_tables(job: &Job) -> impl Iterator<Item = &TableSpec> {
@@ -103,12 +138,13 @@ fn find_undeclared(job: &Job) -> Vec<(String, SqlDialect)> {
 async fn resolve_names(
     warehouse: &Warehouse,
     state: &CatalogState,
+    shared: &[SharedCatalog],
     job: &mut Job,
     names: Vec<(String, SqlDialect)>,
-) -> Result<(), ExecutionError> {
+) -> Result<Vec<SharedRead>, ExecutionError> {
     let is_training = job.train.is_some() || job.tune.is_some();
     let mut resolver =
-        NameResolver { warehouse, state, settings: job.catalog_settings(), is_training, added: Vec::new(), views: Vec::new() };
+        NameResolver { shared, settings: job.catalog_settings(), ..NameResolver::new(warehouse, state, is_training) };
     for sql in job.tables.iter().flat_map(|table| &table.sql).chain(&job.prepare) {
         resolver.check_connection_names(&SqlQuery::decode(sql))?;
     }
@@ -119,6 +155,10 @@ async fn resolve_names(
     for table in job.tables.iter_mut().chain(scored_tables) {
         let Some(name) = table.path.strip_prefix(TABLE_SCHEME) else { continue };
         let name = qualify(name, resolver.settings.current_database());
+        if let Some((catalog, object)) = find_shared(shared, &name) {
+            *table = resolver.expand_shared(catalog, object, table.clone()).await?;
+            continue;
+        }
         let object = state.find(&name).map_err(|error| JobError { path: format!("tables.{}", table.name), ..error })?;
         *table = resolver.expand(&name, object, table.clone()).await?;
     }
@@ -128,35 +168,60 @@ async fn resolve_names(
     tables.retain(|table| !is_declared(&job.tables, &table.name, SqlDialect::Sheaf));
     tables.append(&mut job.tables);
     job.tables = tables;
-    Ok(())
+    Ok(resolver.reads)
 }
 
 struct NameResolver<'a> {
     warehouse: &'a Warehouse,
     state: &'a CatalogState,
+    shared: &'a [SharedCatalog],
     settings: CatalogSettings,
     is_training: bool,
+    /// The first part of the names in expanded views.
+    qualifier: String,
     added: Vec<TableSpec>,
+    reads: Vec<SharedRead>,
     /// The views that are being expanded.
     views: Vec<String>,
 }
 
-impl NameResolver<'_> {
+impl<'a> NameResolver<'a> {
+    fn new(warehouse: &'a Warehouse, state: &'a CatalogState, is_training: bool) -> Self {
+        Self {
+            warehouse,
+            state,
+            shared: &[],
+            settings: CatalogSettings::default(),
+            is_training,
+            qualifier: CATALOG_NAME.to_owned(),
+            added: Vec::new(),
+            reads: Vec::new(),
+            views: Vec::new(),
+        }
+    }
+
     fn add(&mut self, name: String, dialect: SqlDialect) -> BoxFuture<'_, Result<(), ExecutionError>> {
         Box::pin(async move {
             if is_declared(&self.added, &name, dialect) {
                 return Ok(());
             }
             let state = self.state;
-            let key = qualify(&name, self.settings.current_database());
+            let key = match name.strip_prefix(&format!("{}.", self.qualifier)).filter(|rest| rest.contains('.')) {
+                Some(rest) => rest.to_lowercase(),
+                None => qualify(&name, self.settings.current_database()),
+            };
             let table = match (state.objects.get(&key), self.find_location(&name)) {
                 (Some(object), _) => self.expand(&key, object, TableSpec::from_path(name, "")).await?,
                 (None, Some(table)) => table,
-                (None, None) if self.views.is_empty() => return Ok(()),
-                (None, None) => {
-                    let message = format!("the view `{}` reads `{key}`, which is not in the catalog", self.views.join("` → `"));
-                    return Err(statement_error(message, "create that table, or change the view").into());
-                }
+                (None, None) => match find_shared(self.shared, &name) {
+                    Some((catalog, object)) => self.expand_shared(catalog, object, TableSpec::from_path(name, "")).await?,
+                    None if self.views.is_empty() => return Ok(()),
+                    None => {
+                        let message =
+                            format!("the view `{}` reads `{key}`, which is not in the catalog", self.views.join("` → `"));
+                        return Err(statement_error(message, "create that table, or change the view").into());
+                    }
+                },
             };
             self.added.push(table);
             Ok(())
@@ -217,6 +282,41 @@ impl NameResolver<'_> {
         Ok(TableSpec { time: spec.time, ..TableSpec::view(spec.name, sql) })
     }
 
+    /// Completes `spec` with an object of another namespace.
+    async fn expand_shared(
+        &mut self,
+        catalog: &SharedCatalog,
+        name: String,
+        spec: TableSpec,
+    ) -> Result<TableSpec, ExecutionError> {
+        let full_name = format!("{}.{name}", catalog.owner);
+        let state = catalog.warehouse.load().await?;
+        let object = state.objects.get(&name).ok_or_else(|| {
+            let message = format!("[TABLE_OR_VIEW_NOT_FOUND] namespace {} has no `{name}`", catalog.owner);
+            statement_error(message, "SHOW ALL TABLES lists the shared tables")
+        })?;
+
+        // Another format would read the raw files, with the rows that the owner has deleted.
+        let spec = TableSpec { format: None, spark: None, ..spec };
+        let qualifier = format!("shared_{}", ulid::Ulid::new()).to_lowercase();
+        let mut owner = NameResolver { qualifier, ..NameResolver::new(&catalog.warehouse, &state, self.is_training) };
+        let mut table = Box::pin(owner.expand(&name, object, spec)).await?;
+        table.catalog_name = table.sql.is_none().then(|| full_name.clone());
+
+        // Paths, connections and models would be looked up in the reader's namespace.
+        let no_code = Job::named("view");
+        let scope = ModelCallScope { params: &no_code.params, functions: &no_code.functions };
+        let calls = scope.list_references(&owner.added, table.sql.as_deref().unwrap_or_default(), "sql")?;
+        if !calls.is_empty() || owner.added.iter().any(|added| !added.name.starts_with(&owner.qualifier)) {
+            let message = format!("the shared view `{full_name}` uses a path, a connection or a model");
+            return Err(statement_error(message, "ask its owner to store the rows in a table, and to grant that").into());
+        }
+
+        self.reads.push(catalog.describe_read(name, owner.added.iter().chain([&table]))?);
+        self.added.extend(owner.added.into_iter().map(|added| TableSpec { catalog_name: None, ..added }));
+        Ok(table)
+    }
+
     async fn expand_view(&mut self, name: &str, sql: &SqlQuery, database: &str) -> Result<String, ExecutionError> {
         if self.views.len() == MAX_VIEW_DEPTH || self.views.iter().any(|view| view == name) {
             let message = format!("the view `{name}` reads itself, or is nested in {MAX_VIEW_DEPTH} others");
@@ -224,7 +324,8 @@ impl NameResolver<'_> {
         }
         self.check_connection_names(sql)?;
         let sql = qualify_references(sql, |name| {
-            self.find_location(name).is_none().then(|| format!("{CATALOG_NAME}.{}", split_name(&qualify(name, database)).0))
+            let is_own = self.find_location(name).is_none() && find_shared(self.shared, name).is_none();
+            is_own.then(|| format!("{}.{}", self.qualifier, split_name(&qualify(name, database)).0))
         });
         self.views.push(name.to_owned());
         for reference in find_references(&sql) {

@@ -8,8 +8,9 @@ pub(crate) mod columns;
 mod inherited;
 mod inputs;
 pub(crate) mod outputs;
+pub(crate) mod shared;
 pub(crate) mod state;
 pub(crate) mod warehouse;
 
-pub(crate) use inputs::{follow_moved_tables, is_declared, resolve_in_catalog};
+pub(crate) use inputs::{follow_moved_tables, is_declared, resolve_in_catalog, resolve_with_grants};
 pub use inputs::{reads_catalog, resolve_inputs};

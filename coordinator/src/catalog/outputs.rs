@@ -82,6 +82,13 @@ fn list_outputs(request: &mut JobRequest) -> Vec<OutputSettings<'_>> {
     outputs
 }
 
+/// Returns the key path and the location of each output of a request.
+pub fn list_output_locations(request: &mut JobRequest) -> Vec<(&'static str, String)> {
+    let mut outputs: Vec<_> = list_outputs(request).into_iter().map(|output| (output.path, output.location.clone())).collect();
+    outputs.extend(request.job().write.features.clone().map(|location| ("write.features", location)));
+    outputs
+}
+
 /// Resolves the outputs of a request whose inputs are resolved, and returns the tables that it changes. Nothing is written.
 pub async fn resolve_outputs(
     execution: &ExecutionContext,
@@ -136,10 +143,8 @@ pub async fn find_tables_by_path(
     store: &str,
     request: &mut JobRequest,
 ) -> Result<Vec<TableOutput>, ExecutionError> {
-    let mut outputs: Vec<_> = list_outputs(request).into_iter().map(|output| (output.path, output.location.clone())).collect();
-    outputs.extend(request.job().write.features.clone().map(|location| ("write.features", location)));
     let mut tables = Vec::new();
-    for (path, location) in outputs {
+    for (path, location) in list_output_locations(request) {
         // This skips names too. Validation reports a location that is not allowed.
         let Ok(canonical) = execution.stores.canonical(&location) else { continue };
         let warehouse = Warehouse::open(&execution.stores, store, &CatalogSettings::default())?;

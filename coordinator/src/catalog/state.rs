@@ -18,6 +18,11 @@ pub const CATALOG_NAME: &str = "sheaf_catalog";
 const RESERVED_DATABASES: [&str; 6] = ["public", "global_temp", "delta", "parquet", "spark_catalog", CATALOG_NAME];
 const MAX_NAME_BYTES: usize = 128;
 
+const DAY_MS: u64 = 86_400_000;
+/// The age at which a claim is taken over, and its directory deleted.
+pub const CLAIM_EXPIRY_MS: u64 = DAY_MS;
+const DEFAULT_RETAINED_DAYS: u16 = 7;
+
 /// One version of a catalog.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct CatalogState {
@@ -31,6 +36,9 @@ pub struct CatalogState {
     pub replacements: BTreeMap<String, TableReplacement>,
     /// The idempotency keys of the latest changes.
     pub applied: VecDeque<String>,
+    /// The number of days for which a dropped managed table can be restored, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_days: Option<u16>,
 }
 
 /// A definition that takes effect with the commit of its files.
@@ -42,12 +50,28 @@ pub struct TableReplacement {
 }
 
 /// The exclusive right to fill or to delete a directory.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DirectoryClaim {
     pub holder: String,
+    /// The start of the claim. That of a dropped table is dated so that it expires when the table does.
     pub since_ms: u64,
     /// Whether the files are archived before they are deleted.
     pub is_inherited: bool,
+    /// The directory to which the files are moved instead of being deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves_to: Option<String>,
+    /// The table that can be restored from the directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<Box<DroppedTable>>,
+}
+
+/// A managed table between `DROP` and the deletion of its files.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DroppedTable {
+    pub name: String,
+    pub table: CatalogTable,
+    pub dropped_ms: u64,
+    pub expires_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -280,8 +304,61 @@ impl CatalogState {
         }
     }
 
-    /// Applies `DROP` to a qualified name. The directories to delete pass to `claim`.
-    pub fn drop_object(&mut self, name: &str, removal: &DropStatement, claim: &DirectoryClaim) -> Result<(), JobError> {
+    /// Removes a table or view, and keeps the files of a managed table for the period of retention.
+    fn retire(&mut self, name: &str, claim: &DirectoryClaim, can_move: bool) {
+        let days = self.retained_days.unwrap_or(DEFAULT_RETAINED_DAYS);
+        let retained = self.find_table(name).filter(|table| table.ownership == TableOwnership::Managed && days > 0).cloned();
+        self.remove(name, claim);
+        let Some(mut table) = retained else { return };
+
+        // A program that reads the usual directory by its path must not find the dropped rows.
+        if can_move {
+            let target = format!("{}-{}", table.location.split('-').next().unwrap_or_default(), claim.holder);
+            let source = std::mem::replace(&mut table.location, target.clone());
+            self.claims.insert(source, DirectoryClaim { moves_to: Some(target), ..claim.clone() });
+        }
+        let directory = table.location.clone();
+        let expires_ms = claim.since_ms + u64::from(days) * DAY_MS;
+        let dropped = Some(Box::new(DroppedTable { name: name.to_owned(), table, dropped_ms: claim.since_ms, expires_ms }));
+        let holder = format!("dropped by {}", claim.holder);
+        let since_ms = expires_ms - CLAIM_EXPIRY_MS;
+        self.claims.insert(directory, DirectoryClaim { holder, since_ms, dropped, ..DirectoryClaim::default() });
+    }
+
+    /// Returns the tables that can be restored.
+    pub fn list_dropped(&self) -> impl Iterator<Item = &DroppedTable> {
+        self.claims.values().filter_map(|claim| claim.dropped.as_deref())
+    }
+
+    /// Returns the table of a name that was dropped last.
+    pub fn find_dropped(&self, name: &str) -> Result<&DroppedTable, JobError> {
+        self.list_dropped().filter(|dropped| dropped.name == name).max_by_key(|dropped| dropped.dropped_ms).ok_or_else(|| {
+            let message = format!("[TABLE_OR_VIEW_NOT_FOUND] there is no dropped table `{name}`");
+            statement_error(message, "SHOW TABLES DROPPED lists those that can be restored")
+        })
+    }
+
+    /// Applies `DROP` to a qualified name. The directories to delete or to move pass to `claim`.
+    pub fn drop_object(
+        &mut self,
+        name: &str,
+        removal: &DropStatement,
+        claim: &DirectoryClaim,
+        can_move: bool,
+    ) -> Result<(), JobError> {
+        // PURGE also applies to the tables of this name or database that were dropped before.
+        let is_purged = |dropped: &DroppedTable| match removal.kind {
+            ObjectKind::Database => split_name(&dropped.name).0 == name,
+            kind => kind == ObjectKind::Table && dropped.name == name,
+        };
+        let mut has_purged = false;
+        for earlier in
+            self.claims.values_mut().filter(|earlier| removal.purges && earlier.dropped.as_deref().is_some_and(is_purged))
+        {
+            earlier.clone_from(claim);
+            has_purged = true;
+        }
+
         let found = match removal.kind {
             ObjectKind::Database => self.check_database(name).map(|()| ObjectKind::Database),
             ObjectKind::Table | ObjectKind::View => self.find(name).map(CatalogObject::kind),
@@ -289,7 +366,7 @@ impl CatalogState {
         let refusal = |reason: &str, hint: &str| Err(statement_error(format!("cannot drop `{name}`: {reason}"), hint));
         let members: Vec<String> = self.objects.keys().filter(|member| split_name(member).0 == name).cloned().collect();
         match found {
-            Err(_) if removal.may_be_absent => Ok(()),
+            Err(_) if removal.may_be_absent || has_purged => Ok(()),
             Err(error) => Err(error),
             Ok(kind) if kind != removal.kind => refusal("it is of another kind", &format!("write DROP {}", kind.keyword())),
             Ok(_) if name == DEFAULT_DATABASE => refusal("it is the default database", "drop its tables"),
@@ -297,7 +374,9 @@ impl CatalogState {
                 refusal("it is not empty", "write CASCADE to drop its tables too")
             }
             Ok(_) => {
-                members.iter().map(String::as_str).chain([name]).for_each(|member| self.remove(member, claim));
+                for member in members.iter().map(String::as_str).chain([name]) {
+                    if removal.purges { self.remove(member, claim) } else { self.retire(member, claim, can_move) }
+                }
                 self.databases.remove(name);
                 Ok(())
             }

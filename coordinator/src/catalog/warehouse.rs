@@ -6,7 +6,7 @@
 //!
 //! A directory is *claimed* in the catalog before a new table's files are committed to it, and while a dropped table's files are
 //! deleted. A table whose usual directory is claimed gets another one, so a slow deletion never reaches a new table. Claims whose
-//! holders have died are taken over after a day.
+//! holders have died are taken over after a day. A dropped table that can be restored is a claim that expires later.
 //!
 //! A Parquet table is replaced in its directory. The new definition is recorded first, and counts from the moment at which the
 //! directory has the commit marker of its run. A writer that dies therefore never leaves new files with old columns.
@@ -20,7 +20,9 @@ use sheaf_model_registry::versioned::{VersionedRecord, read_listed};
 use sheaf_table_spec::TableFormat;
 
 use super::inherited;
-use super::state::{CatalogObject, CatalogState, CatalogTable, DirectoryClaim, TableOwnership, split_name, statement_error};
+use super::state::{
+    CLAIM_EXPIRY_MS, CatalogObject, CatalogState, CatalogTable, DirectoryClaim, TableOwnership, split_name, statement_error,
+};
 use crate::clock::now;
 
 /// The directory of a store's own warehouse.
@@ -30,7 +32,6 @@ const CATALOG_DIR: &str = "_sheaf-catalog";
 const RETAINED_VERSIONS: u32 = 20;
 const RETAINED_KEYS: usize = 1_000;
 const MAX_CONFLICTS: u32 = 200;
-const CLAIM_EXPIRY_MS: u64 = 86_400_000;
 
 type StateChange<'a> = &'a (dyn Fn(&mut CatalogState) -> Result<(), JobError> + Sync);
 
@@ -43,7 +44,7 @@ pub struct Warehouse {
 
 /// Returns a claim with a new holder.
 pub fn new_claim() -> DirectoryClaim {
-    DirectoryClaim { holder: ulid::Ulid::new().to_string(), since_ms: now().0, is_inherited: false }
+    DirectoryClaim { holder: ulid::Ulid::new().to_string(), since_ms: now().0, ..DirectoryClaim::default() }
 }
 
 /// Returns whether one of two canonical locations contains the other.
@@ -240,14 +241,17 @@ impl Warehouse {
         .into())
     }
 
-    /// Deletes the directories that `holder` has claimed in `state`, and releases them. Returns warnings for the user.
+    /// Deletes or moves the directories that `holder` has claimed in `state`, and releases them. Returns warnings for the user.
     pub async fn delete_claimed(&self, state: &CatalogState, holder: &str) -> Result<Vec<String>, ExecutionError> {
         let mut warnings = Vec::new();
         for (directory, claim) in state.claims.iter().filter(|(_, claim)| claim.holder == holder) {
             if claim.is_inherited {
                 warnings.push(inherited::archive(&self.files, directory).await?);
             }
-            self.delete_directory(directory).await?;
+            match claim.moves_to.as_ref().filter(|target| state.is_taken(target)) {
+                Some(target) => self.move_directory(directory, target).await?,
+                None => self.delete_directory(directory).await?,
+            }
         }
         let release = |state: &mut CatalogState| {
             state.claims.retain(|_, claim| claim.holder != holder);
@@ -257,17 +261,47 @@ impl Warehouse {
         Ok(warnings)
     }
 
-    /// Deletes the files of interrupted creations and deletions.
+    /// Deletes the files of expired dropped tables, and of interrupted creations and deletions.
     pub async fn delete_abandoned(&self) -> Result<(), ExecutionError> {
         let own = new_claim();
         let take_over = |state: &mut CatalogState| {
             for claim in state.claims.values_mut().filter(|claim| own.since_ms.saturating_sub(claim.since_ms) > CLAIM_EXPIRY_MS) {
-                *claim = DirectoryClaim { is_inherited: claim.is_inherited, ..own.clone() };
+                *claim = DirectoryClaim { is_inherited: claim.is_inherited, moves_to: claim.moves_to.take(), ..own.clone() };
             }
             Ok(())
         };
         let state = self.update(&own.holder, &take_over).await?;
         self.delete_claimed(&state, &own.holder).await.map(drop)
+    }
+
+    /// Returns whether directories can be renamed, which an object store cannot do.
+    pub fn can_move(&self) -> bool {
+        !is_remote(&self.files.base)
+    }
+
+    /// Renames a directory, unless that has been done.
+    pub async fn move_directory(&self, source: &str, target: &str) -> Result<(), ExecutionError> {
+        let stores = &self.files.stores;
+        let locate = |directory: &str| {
+            // The directory itself may be a symbolic link, which is moved and not followed.
+            let location = self.files.location(directory);
+            let (parent, name) = location.rsplit_once('/').unwrap_or_default();
+            stores.resolve_local_path(parent).map(|parent| parent.join(name))
+        };
+        let source = locate(source)?;
+        let target = locate(target)?;
+        stores.check_write_fence(&self.files.base).await?;
+
+        let rename = async {
+            tokio::fs::rename(&source, &target).await?;
+            tokio::fs::File::open(target.parent().unwrap_or(&target)).await?.sync_all().await
+        };
+        match rename.await {
+            Err(error) if !matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::DirectoryNotEmpty) => {
+                Err(ExecutionError::internal(format!("the table is dropped, but moving {} failed: {error}", source.display())))
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn delete_directory(&self, directory: &str) -> Result<(), ExecutionError> {

@@ -74,6 +74,7 @@ use sheaf_model_registry::models::ModelId;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 use tokio::sync::{oneshot, watch};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use self::checkpoint::CheckpointWriter;
@@ -81,6 +82,7 @@ use self::commit_decision::StopGate;
 use self::effects::JobEffects;
 use self::journal::{JournaledPhase, PhaseJournal};
 use self::outage::OutageWatch;
+use crate::catalog::shared::SharedRead;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::event_loop::{FinishedStage, LoopInput, StageLaunch};
@@ -204,6 +206,12 @@ impl OpenPhase {
     }
 }
 
+/// Makes the scheduler fail a job when a grant that it uses is revoked.
+async fn fail_on_revocation(context: CoordinatorContext, job: JobId, reads: Vec<SharedRead>) {
+    let message = tenancy::wait_for_revocation(&context, &reads).await;
+    context.events.send(LoopInput::Event(SchedulerEvent::LimitReached { job, message }));
+}
+
 impl JobDriver {
     /// Marks the job as running, and runs the phases for its kind of request.
     async fn run(
@@ -215,6 +223,15 @@ impl JobDriver {
     ) -> Result<DriverOutput, ExecutionError> {
         let spec = tenancy::load_spec(&context, &record).await?;
         context.execution.stores.meter().begin().finish(spec.validation_requests);
+        match Box::pin(tenancy::admit_shared_reads(&context, spec.request.job(), &spec.shared_reads)).await {
+            Ok(admitted) => context = *admitted,
+            // A commit that has been decided is completed even without its grants.
+            Err(_) if record.is_committing() => {}
+            Err(error) => return Err(error),
+        }
+        let watch =
+            || AbortOnDropHandle::new(tokio::spawn(fail_on_revocation(context.clone(), job.clone(), spec.shared_reads.clone())));
+        let _revocation = (!spec.shared_reads.is_empty()).then(watch);
         outages.add_request(&context, &spec.request);
         tenancy::recover_submission_record(&context, &job, &record, &spec).await?;
         // The permission may have been withdrawn while the job was queued.

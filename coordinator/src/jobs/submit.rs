@@ -199,7 +199,9 @@ async fn validate_request(
     let now_ns = if spec.now_ns == 0 { accepted_at.0 as i64 * 1_000_000 } else { spec.now_ns };
     let mut request = spec.request.with_now(now_ns);
     let sent_request = Box::new(request.clone());
-    catalog::resolve_inputs(&context.execution.stores, &context.registry, request.job_mut()).await?;
+    // The request of a retry is already resolved.
+    let mut shared_reads = spec.shared_reads;
+    shared_reads.extend(Box::pin(tenancy::resolve_inputs(context, request.job_mut())).await?);
     let table_outputs = match spec.table_outputs.is_empty() {
         true => {
             let mut tables =
@@ -212,6 +214,10 @@ async fn validate_request(
         false => spec.table_outputs,
     };
     tenancy::check_job_outputs(context, &request)?;
+    let written: Vec<String> =
+        catalog::outputs::list_output_locations(&mut request).into_iter().map(|(_, location)| location).collect();
+    let foreign_changes = Box::pin(tenancy::find_foreign_changes(context, &written)).await?;
+    let context = &*Box::pin(tenancy::admit_shared_reads(context, request.job(), &shared_reads)).await?;
     if let JobRequest::Run { job } = &mut request {
         Box::pin(expand_replace_where(&context.execution.stores, job, now_ns)).await?;
     }
@@ -231,6 +237,8 @@ async fn validate_request(
     Ok(AcceptedJobSpec {
         unresolved: (*sent_request != request).then_some(sent_request),
         table_outputs,
+        foreign_changes,
+        shared_reads,
         request,
         now_ns,
         data_fingerprint,

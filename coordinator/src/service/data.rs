@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::schema_pool::SchemaPool;
 use super::transfers::{UploadSlots, check_received_size, piece_range, receive_first, receive_next};
 use crate::access::Caller;
-use crate::access::NamespaceRole::Editor;
+use crate::access::NamespaceRole::{Analyst, Editor};
 use crate::context::CoordinatorContext;
 use crate::jobs::submit::validation_errors_to_proto;
 use crate::jobs::validate::{ValidatedJobPlan, ValidationSources, plan_job, user_code};
@@ -40,10 +40,11 @@ pub struct DataServiceImpl {
 impl DataService for DataServiceImpl {
     async fn plan_job(&self, request: Request<v1::PlanJobRequest>) -> Result<Response<v1::PlanJobResponse>, Status> {
         let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
+        let user = caller.name();
         serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
             // Planning can launch a worker to infer a schema.
             tenancy::check_spending(&context).await.map_err(quota_status)?;
-            match plan_request(&context, JobRequest::Run { job: parse_json(&request.job, "job")? }).await {
+            match plan_request(&context, user, JobRequest::Run { job: parse_json(&request.job, "job")? }).await {
                 Ok(plan) => Ok(v1::PlanJobResponse { plan: to_json(&plan)?, errors: Vec::new() }),
                 Err(error) if error.kind == ExecutionErrorKind::Internal => Err(internal_status(error)),
                 Err(error) => Ok(v1::PlanJobResponse { plan: String::new(), errors: validation_errors_to_proto(error) }),
@@ -83,7 +84,7 @@ impl DataService for DataServiceImpl {
 
     async fn resolve_path(&self, request: Request<v1::ResolvePathRequest>) -> Result<Response<v1::ResolvePathResponse>, Status> {
         let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
-        serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
+        serve_in_namespace(&self.context, &caller, &request.namespace, Analyst, |context| async move {
             // A symlink that leads out of an allowed directory is the cluster's too, so that reading it is denied.
             let all_stores = &context.unscoped().execution.stores;
             let is_cluster_path = all_stores.resolve_local_path(&request.path).is_ok()
@@ -207,10 +208,15 @@ impl DataService for DataServiceImpl {
 }
 
 /// Plans a job with the checks that its submission would make.
-async fn plan_request(context: &CoordinatorContext, request: JobRequest) -> Result<ValidatedJobPlan, ExecutionError> {
+async fn plan_request(context: &CoordinatorContext, user: &str, request: JobRequest) -> Result<ValidatedJobPlan, ExecutionError> {
     let now_ns = sheaf_data_storage::timestamp::now_ns();
-    let request = request.with_now(now_ns);
+    let mut request = request.with_now(now_ns);
     tenancy::check_job_outputs(context, &request)?;
+    let reads = Box::pin(tenancy::resolve_inputs(context, request.job_mut())).await?;
+    let context = &*Box::pin(tenancy::admit_shared_reads(context, request.job(), &reads)).await?;
+    let id = ulid::Ulid::new().to_string();
+    tenancy::record_shared_reads(context, user, context.namespace().unwrap_or_default(), &id, &reads).await?;
+
     let sources = ValidationSources { execution: &context.execution, registry: &context.registry, documents: &context.documents };
     user_code::check_job_code(context, request.job()).await?;
     let plan = plan_job(&sources, request.job(), now_ns).await?;

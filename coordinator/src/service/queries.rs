@@ -34,13 +34,14 @@ use super::query_code::enable_python;
 use super::query_slots::{QuerySlots, QueryTicket};
 use super::statements::{StatementOutcome, StatementRequest, run_statement};
 use crate::access::{Caller, NamespaceRole};
+use crate::catalog::shared::SharedRead;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::jobs::submit::SubmitLocks;
 use crate::monitoring::program_usage::ProgramAction;
 use crate::monitoring::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration, QueryWait};
+use crate::tenancy;
 use crate::wire::{internal_status, job_error_to_proto, quota_status};
-use crate::{catalog, tenancy};
 
 /// The maximum number of partitions that a client may request.
 const MAX_PARTITIONS: usize = 1024;
@@ -108,11 +109,12 @@ impl QueryService for QueryServiceImpl {
 
     async fn run_query(&self, request: Request<v1::RunQueryRequest>) -> Result<Response<Self::RunQueryStream>, Status> {
         let (caller, namespace) = (Caller::from_request(&request)?, tenancy::resolve_namespace(&request.get_ref().namespace));
-        caller.require(namespace, NamespaceRole::Editor)?;
+        caller.require(namespace, NamespaceRole::Analyst)?;
         let enter_namespace = async { tenancy::enter_namespace(&self.context, namespace).await.map_err(internal_status) };
         let context = self.context.serve_as_leader(enter_namespace).await?;
         let info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
         let mut query = DecodedQuery::decode(request.into_inner(), caller.name(), &self.statement_locks)?;
+        caller.require(&query.namespace, query.find_needed_role())?;
         let settings = self.context.serve_as_leader(tenancy::find_settings(&context)).await?;
         query.limit_time(settings.max_query_ms);
         self.context.serve_as_leader(async { tenancy::check_spending(&context).await.map_err(quota_status) }).await?;
@@ -127,6 +129,7 @@ impl QueryService for QueryServiceImpl {
 /// A query and the limits on its result.
 struct DecodedQuery {
     request: QueryRequest,
+    user: String,
     namespace: String,
     /// The tables and functions in the form in which a job's code is checked.
     code: Job,
@@ -194,6 +197,7 @@ impl DecodedQuery {
         let zero_to_unlimited = |limit: u64| if limit == 0 { u64::MAX } else { limit };
         Ok(Self {
             request,
+            user: user.to_owned(),
             namespace,
             code,
             max_rows: zero_to_unlimited(max_rows),
@@ -204,6 +208,17 @@ impl DecodedQuery {
             syntax_error,
             statement,
         })
+    }
+
+    /// Returns the lowest role that may run the query.
+    fn find_needed_role(&self) -> NamespaceRole {
+        // Sheaf cannot tell what Python code or the SQL of another database does.
+        let runs_code = self.code.uses_python() || self.code.tables.iter().any(|table| table.query.is_some());
+        match self.statement.as_deref().map(|(statement, ..)| statement) {
+            Some(CatalogStatement::Grant(_)) => NamespaceRole::Admin,
+            Some(CatalogStatement::Show(_)) | None if !runs_code => NamespaceRole::Analyst,
+            _ => NamespaceRole::Editor,
+        }
     }
 
     /// Limits the time of the query, and of the job that a statement may start.
@@ -272,23 +287,31 @@ async fn execute_query(
     let context = &*Box::new(context.with_stores(context.execution.stores.with_meter(RequestMeter::default())));
     let start_time = Instant::now();
     let registration = &responses.registration;
-    let claim = context.claim_share(&query.namespace, /* priority */ 0);
-    let mut runner = context.queries.with_progress_tracker(&registration.progress).with_claim(claim);
-    let outcome = match Box::pin(apply_catalog(context, &mut query)).await {
-        Ok(Some(StatementOutcome::Refused(status))) => return Err(*status),
+    let outcome = match Box::pin(apply_catalog(context, &mut query, &registration.id)).await {
+        Ok(CatalogOutcome::Statement(StatementOutcome::Refused(status))) => return Err(*status),
         Err(error) if error.errors.is_empty() => return Err(to_status(error)),
         outcome => outcome,
     };
+    let reads = if let Ok(CatalogOutcome::Query(_, reads)) = &outcome { reads.clone() } else { Vec::new() };
     let run = async {
-        match outcome.map_err(to_query_error)? {
-            Some(StatementOutcome::Done(warnings)) => return Ok((None, v1::QueryEnd { warnings, ..v1::QueryEnd::default() })),
-            Some(StatementOutcome::Job(job)) => return Ok((None, v1::QueryEnd { job, ..v1::QueryEnd::default() })),
-            Some(StatementOutcome::Rows(batch, warnings)) => {
+        let context = &*match outcome.map_err(to_query_error)? {
+            CatalogOutcome::Statement(StatementOutcome::Done(warnings)) => {
+                return Ok((None, v1::QueryEnd { warnings, ..v1::QueryEnd::default() }));
+            }
+            CatalogOutcome::Statement(StatementOutcome::Job(job)) => {
+                return Ok((None, v1::QueryEnd { job, ..v1::QueryEnd::default() }));
+            }
+            CatalogOutcome::Statement(StatementOutcome::Rows(batch, warnings)) => {
                 let rows = QueryRows { schema: batch.schema(), rows: Box::pin(futures::stream::iter([Ok(batch)])), warnings };
                 return Ok((None, stream_rows(rows, query.max_rows, query.max_bytes, responses).await?));
             }
-            Some(StatementOutcome::Query(_) | StatementOutcome::Refused(_)) | None => {}
-        }
+            CatalogOutcome::Statement(StatementOutcome::Query(_) | StatementOutcome::Refused(_)) => {
+                return Err(DataError::internal("query", "the statement has no result"));
+            }
+            CatalogOutcome::Query(context, _) => context,
+        };
+        let claim = context.claim_share(&query.namespace, /* priority */ 0);
+        let mut runner = context.queries.with_progress_tracker(&registration.progress).with_claim(claim);
         let guard = enable_python(context, &mut runner, &query.namespace, &registration.id, &query.code).await;
         let _python_calls = guard.map_err(to_query_error)?;
         expand_model_calls(&context.registry, &mut query.request).await?;
@@ -297,7 +320,11 @@ async fn execute_query(
             false => send_rows_and_progress(&runner, query, responses).await.map(|end| (None, end)),
         }
     };
-    let (plan, end) = match run.await {
+    let result = tokio::select! {
+        result = run => result,
+        message = tenancy::wait_for_revocation(context, &reads) => return Err(Status::permission_denied(message)),
+    };
+    let (plan, end) = match result {
         Ok(output) => output,
         Err(DataError::Job(error)) => (None, error_end_message(&error)),
         Err(error) => return Err(to_status(error.into())),
@@ -316,11 +343,18 @@ async fn execute_query(
     Ok(outcome)
 }
 
-/// Runs a statement on the catalog, or resolves the names of a query and returns `None`.
+enum CatalogOutcome {
+    Statement(StatementOutcome),
+    /// The query is resolved. It runs in this context, which has these grants.
+    Query(Box<CoordinatorContext>, Vec<SharedRead>),
+}
+
+/// Runs a statement on the catalog, or resolves the names of a query.
 async fn apply_catalog(
     context: &CoordinatorContext,
     query: &mut DecodedQuery,
-) -> Result<Option<StatementOutcome>, ExecutionError> {
+    id: &str,
+) -> Result<CatalogOutcome, ExecutionError> {
     if let Some(error) = query.syntax_error.take() {
         return Err(error.into());
     }
@@ -333,13 +367,15 @@ async fn apply_catalog(
         });
         match task.await.map_err(ExecutionError::internal)?? {
             StatementOutcome::Query(sql) => query.request.sql = sql,
-            outcome => return Ok(Some(outcome)),
+            outcome => return Ok(CatalogOutcome::Statement(outcome)),
         }
     }
     let mut job = Job { prepare: Some(query.request.sql.clone()), ..query.code.clone() };
-    catalog::resolve_inputs(&context.execution.stores, &context.registry, &mut job).await?;
+    let reads = tenancy::resolve_inputs(context, &mut job).await?;
+    let context = tenancy::admit_shared_reads(context, &job, &reads).await?;
+    tenancy::record_shared_reads(&context, &query.user, &query.namespace, id, &reads).await?;
     query.request.tables = job.tables;
-    Ok(None)
+    Ok(CatalogOutcome::Query(context, reads))
 }
 
 /// Pins the models that a query calls, once for all its attempts, and expands the calls.

@@ -5,6 +5,7 @@ use sheaf_cluster_scheduler::replicated_state::JobRecord;
 use sheaf_errors::ExecutionError;
 
 use crate::access::{self, AuditAction, AuditEvent};
+use crate::catalog::shared::{ForeignChange, SharedRead};
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
 
 /// Returns the event that describes an action in a namespace.
@@ -36,6 +37,8 @@ pub async fn record_submission(
     for output in &spec.table_outputs {
         record_table_change(context, user, namespace, &job.0, &output.description).await?;
     }
+    record_foreign_changes(context, user, namespace, &job.0, &spec.foreign_changes).await?;
+    record_shared_reads(context, user, namespace, &job.0, &spec.shared_reads).await?;
     record_action(context, user, namespace, action, &job.0).await
 }
 
@@ -47,10 +50,43 @@ pub async fn record_table_change(
     id: &str,
     description: &str,
 ) -> Result<(), ExecutionError> {
+    record_action(context, user, namespace, AuditAction::TableChanged, &describe_object(id, description)).await
+}
+
+/// Records once, for each owner, that the job or request `id` of a namespace changes its table.
+pub async fn record_foreign_changes(
+    context: &CoordinatorContext,
+    user: &str,
+    namespace: &str,
+    id: &str,
+    changes: &[ForeignChange],
+) -> Result<(), ExecutionError> {
+    for ForeignChange { owner, table } in changes {
+        record_table_change(context, user, owner, id, &format!("WRITE {table} by namespace {namespace}")).await?;
+    }
+    Ok(())
+}
+
+/// Records once, for each owner, that the job or query `id` of a namespace reads its table or view.
+pub async fn record_shared_reads(
+    context: &CoordinatorContext,
+    user: &str,
+    namespace: &str,
+    id: &str,
+    reads: &[SharedRead],
+) -> Result<(), ExecutionError> {
+    for SharedRead { owner, object, .. } in reads {
+        let object = describe_object(id, &format!("{object} by namespace {namespace}"));
+        record_action(context, user, owner, AuditAction::TableRead, &object).await?;
+    }
+    Ok(())
+}
+
+fn describe_object(id: &str, description: &str) -> String {
     const MAX_OBJECT_BYTES: usize = 256;
-    let object = format!("{id:.32} {description}");
-    record_action(context, user, namespace, AuditAction::TableChanged, &object[..object.floor_char_boundary(MAX_OBJECT_BYTES)])
-        .await
+    let mut object = format!("{id:.32} {description}");
+    object.truncate(object.floor_char_boundary(MAX_OBJECT_BYTES));
+    object
 }
 
 /// Records the submission of a job if the leader that accepted it may have failed before it could. A job is queued only

@@ -15,10 +15,12 @@ mod documents;
 mod locations;
 mod quotas;
 mod scope;
+mod sharing;
 mod user_code;
 mod visibility;
 
 pub use audit::{describe_action, record_action, record_submission, record_table_change, recover_submission_record};
+pub(crate) use audit::{record_foreign_changes, record_shared_reads};
 pub use documents::{find_worker_documents, share_documents};
 pub use locations::{check_job_outputs, check_locations, namespace_directory, resolve_namespace};
 pub use quotas::{
@@ -29,5 +31,6 @@ pub use scope::{
     create_spec_reference, enter_job_namespace, enter_namespace, find_job_store, list_stores, load_spec, open_job_store,
     parse_spec_hash, serve_in_namespace,
 };
+pub(crate) use sharing::{admit_shared_reads, find_foreign_changes, open_shared_catalogs, resolve_inputs, wait_for_revocation};
 pub use user_code::{check_python_permission, describe_python_denial, may_run_python};
 pub use visibility::{can_view, can_view_all, end_on_revocation, require_any_role};

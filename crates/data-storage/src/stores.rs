@@ -15,6 +15,7 @@ mod connection_access;
 mod deletion;
 mod federation;
 mod gcs;
+mod grants;
 mod idle_timeout;
 mod listing;
 mod location;
@@ -52,6 +53,7 @@ use crate::error::DataError;
 use crate::fence::{FencedStore, WriteFence};
 use crate::sandbox::{self, SandboxedStore};
 pub use backends::StoreSettings;
+pub use grants::GrantedTable;
 pub use listing::TableFileListing;
 pub use location::{bucket_root, canonical_location, is_remote};
 use metadata_cache::{EncodedFooter, InputCache, MetadataCache};
@@ -150,6 +152,8 @@ pub struct StoreRegistry {
     connections: Arc<[ConnectionConfig]>,
     /// The names of the connections that this handle may use, unless it may use all.
     allowed_connections: Option<Arc<[String]>>,
+    /// The tables of other namespaces that this handle may read.
+    grants: Option<Arc<grants::GrantedAccess>>,
 }
 
 #[derive(Debug)]
@@ -227,6 +231,7 @@ impl StoreRegistry {
             meter: None,
             connections: options.connections.into(),
             allowed_connections: None,
+            grants: None,
         })
     }
 
@@ -369,8 +374,11 @@ impl StoreRegistry {
         }
     }
 
-    /// Rejects locations that are always read-only, which are those on web servers.
+    /// Rejects locations that are always read-only, which are those on web servers and those of granted tables.
     pub fn check_writable(&self, location: &str) -> Result<(), DataError> {
+        if self.grants.is_some() {
+            self.without_grants().resolve(location)?;
+        }
         match is_remote(location) && location::parse(location).is_ok_and(|remote| remote.backend.is_web) {
             true => Err(DataError::denied(location, "HTTP and HTTPS locations are read-only")),
             false => Ok(()),

@@ -89,6 +89,8 @@ async fn open_files(
     // The job file key that errors and warnings about this table point to.
     let job_path = format!("tables.{}", table.name);
     table.rules.ensure_supported(&job_path)?;
+    let stores = Box::new(context.stores.for_table(&table.name, &table.path));
+    let context = InferenceContext { stores: &stores, ..context };
     let mut listing = find_table_files(context.stores, table, &job_path).await?;
     let planner = pruner.filter(|_| table.file_selection.is_none()).map(|pruner| pruner as &dyn FilterPlanner);
     if let Some(mut snapshot) = Box::pin(versions::read_snapshot(context, &listing, table, planner, &job_path)).await? {

@@ -1,4 +1,4 @@
-//! Data definition: `CREATE` and `DROP` of databases, tables and views.
+//! Data definition: `CREATE` of databases, tables and views.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -12,7 +12,7 @@ use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
 use sheaf_job_spec::Job;
 use sheaf_sql_planner::number_literals::check_literals;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::statement::catalog::{CreateTarget, DropStatement, ExistingObjectRule, ObjectKind, TableDeclaration};
+use sheaf_sql_syntax::statement::catalog::{CreateTarget, ExistingObjectRule, ObjectKind, TableDeclaration};
 use sheaf_sql_syntax::tree::SqlFragment;
 use sheaf_table_spec::{SchemaMode, SqlDialect, TableFormat, TableSpec, WriteMode};
 
@@ -37,22 +37,8 @@ pub(super) async fn create_database(
     runner.change(&format!("CREATE DATABASE {name}"), &|state, _| state.create_database(&name, comment, creation.if_exists)).await
 }
 
-pub(super) async fn drop_object(runner: &StatementRunner<'_>, removal: &DropStatement) -> StatementResult {
-    let name = match removal.kind {
-        ObjectKind::Database => removal.name.to_lowercase(),
-        ObjectKind::Table | ObjectKind::View => qualify_unhidden(runner, &removal.name)?,
-    };
-    let description = format!("DROP {} {name}", removal.kind.keyword());
-    let outcome = runner.change(&description, &|state, claim| state.drop_object(&name, removal, claim)).await?;
-    // Garbage collection knows only the store's warehouse.
-    if runner.settings.warehouse.is_some() {
-        runner.warehouse.delete_abandoned().await?;
-    }
-    Ok(outcome)
-}
-
 /// Qualifies a name, unless the session's queries would read something else by it.
-fn qualify_unhidden(runner: &StatementRunner<'_>, name: &str) -> Result<String, JobError> {
+pub(super) fn qualify_unhidden(runner: &StatementRunner<'_>, name: &str) -> Result<String, JobError> {
     if is_declared(&runner.request.job.tables, name, runner.dialect) {
         let hint = "to name one of the catalog, add its database, or remove the other";
         return Err(statement_error(format!("`{name}` is a table of --table or a temporary view"), hint));

@@ -105,7 +105,7 @@ pub(super) async fn find_target(runner: &StatementRunner<'_>, name: &str) -> Res
     let mut spec = find_spec(&runner.request.job.tables);
     if spec.is_none() && !runner.state.objects.contains_key(&runner.qualify(name)) {
         let mut job = runner.build_job(&runner.select_all(name));
-        resolve_in_catalog(&runner.warehouse, &runner.state, &mut job).await?;
+        resolve_in_catalog(&runner.warehouse, &runner.state, &[], &mut job).await?;
         spec = find_spec(&job.tables);
     }
     let spec = spec.unwrap_or_else(|| TableSpec::from_path(name, format!("{TABLE_SCHEME}{name}")));

@@ -12,11 +12,14 @@ use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_syntax::statement::catalog::{ObjectKind, ShowStatement};
 use sheaf_table_spec::{quote_identifier, quote_literal};
 
+use super::grants::{list_visible_grants, qualify_object};
 use super::maintenance::{list_expired_files, locate_table};
+use super::removal::format_time;
 use super::runner::{StatementOutcome, StatementRunner};
 use crate::catalog::is_declared;
 use crate::catalog::outputs::refresh_columns;
-use crate::catalog::state::{CatalogObject, TableOwnership, split_name, statement_error};
+use crate::catalog::shared::find_shared;
+use crate::catalog::state::{CatalogObject, DroppedTable, TableOwnership, split_name, statement_error};
 
 const DESCRIPTION: [&str; 3] = ["col_name", "data_type", "comment"];
 const PROPERTIES: [&str; 8] =
@@ -51,8 +54,30 @@ pub(super) async fn show(runner: &StatementRunner<'_>, listing: &ShowStatement) 
             list_objects(runner, *kind, database.as_deref(), pattern.as_deref().unwrap_or("*")).await
         }
         ShowStatement::AllTables => {
-            let rows: Vec<_> = runner.state.objects.iter().map(|(name, object)| list_properties(runner, name, object)).collect();
+            let mut rows: Vec<_> =
+                runner.state.objects.iter().map(|(name, object)| list_properties(runner, name, object)).collect();
+            rows.extend(list_shared(runner).await?);
             to_result(&["database", "name", "type", "format", "location", "comment", "narrow_columns", "overwrite_mode"], &rows)
+        }
+        ShowStatement::DroppedTables => {
+            let describe = |dropped: &DroppedTable| {
+                let (database, name) = split_name(&dropped.name);
+                to_row(&[database, name, &format_time(dropped.dropped_ms), &format_time(dropped.expires_ms)])
+            };
+            let mut rows: Vec<_> = runner.state.list_dropped().map(describe).collect();
+            rows.sort();
+            to_result(&["database", "name", "dropped_at", "expires_at"], &rows)
+        }
+        ShowStatement::Grants(object) => {
+            let object = object.as_ref().map(|(kind, name)| qualify_object(runner, *kind, name));
+            let mut rows = Vec::new();
+            for grant in list_visible_grants(runner).await? {
+                if object.as_ref().is_none_or(|object| grant.covers(&runner.request.namespace, object)) {
+                    rows.push(to_row(&[&grant.owner, &grant.object, &grant.grantee, "SELECT", &grant.granted_by]));
+                }
+            }
+            rows.sort();
+            to_result(&["owner", "object", "grantee", "privilege", "granted_by"], &rows)
         }
         ShowStatement::Database(name) => {
             let name = name.to_lowercase();
@@ -173,6 +198,23 @@ fn list_properties(runner: &StatementRunner<'_>, name: &str, object: &CatalogObj
     let mode = table.and_then(|table| table.dynamic_overwrite).map(|is_dynamic| if is_dynamic { "dynamic" } else { "static" });
     row.push(mode.map(str::to_owned));
     row
+}
+
+/// Returns the values of [`PROPERTIES`] for the objects that other namespaces have granted, without their locations.
+async fn list_shared(runner: &StatementRunner<'_>) -> Result<Vec<TextRow>, ExecutionError> {
+    let mut rows = Vec::new();
+    for catalog in &runner.shared {
+        for (name, object) in catalog.warehouse.load().await?.objects {
+            let name = format!("{}.{name}", catalog.owner);
+            if find_shared(&runner.shared, &name).is_some() {
+                let mut row = list_properties(runner, &name, &object);
+                row[2] = Some("SHARED".to_owned());
+                row[4] = None;
+                rows.push(row);
+            }
+        }
+    }
+    Ok(rows)
 }
 
 async fn describe_query(runner: &StatementRunner<'_>, query: &SqlQuery) -> Result<Vec<TextRow>, ExecutionError> {

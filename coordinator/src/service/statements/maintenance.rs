@@ -94,6 +94,8 @@ pub(super) async fn maintain(
         TableMaintenance::Vacuum(_) => "VACUUM",
     };
     tenancy::record_table_change(runner.context, user, namespace, key, &format!("{verb} {name} at {location}")).await?;
+    let changes = Box::pin(tenancy::find_foreign_changes(runner.context, std::slice::from_ref(&location))).await?;
+    tenancy::record_foreign_changes(runner.context, user, namespace, key, &changes).await?;
 
     let mut commit = DeltaWriteOptions { run: key.clone(), ..DeltaWriteOptions::default() };
     commit.options.user_metadata = runner.settings.delta.as_ref().and_then(|delta| delta.user_metadata.clone());

@@ -4,10 +4,12 @@
 //! is that of the job, or of the change to the catalog, so a client repeats a request whose reply it has lost.
 
 mod definition;
+mod grants;
 mod inserted_rows;
 mod insertion;
 mod listing;
 mod maintenance;
+mod removal;
 mod runner;
 
 use sheaf_errors::{ExecutionError, JobError};
@@ -16,6 +18,7 @@ use sheaf_sql_syntax::statement::catalog::CatalogStatement;
 use self::runner::StatementRunner;
 pub use self::runner::{StatementOutcome, StatementRequest};
 use crate::catalog::is_declared;
+use crate::catalog::shared::find_shared;
 use crate::catalog::state::statement_error;
 use crate::context::CoordinatorContext;
 use crate::jobs::submit::SubmitLocks;
@@ -33,7 +36,7 @@ fn check_target_case(request: &StatementRequest, statement: &CatalogStatement) -
     Ok(())
 }
 
-/// Runs a statement for a caller who has the editor role in the namespace of `context`.
+/// Runs a statement for a caller who has the role for it in the namespace of `context`.
 pub async fn run_statement(
     context: &CoordinatorContext,
     locks: &SubmitLocks,
@@ -51,13 +54,20 @@ pub async fn run_statement(
     let reads_once = matches!(statement, CatalogStatement::Insert(_) | CatalogStatement::Change(_));
     let planning = reads_once.then(|| Box::new(context.with_stores(context.execution.stores.with_read_cache())));
     let runner = &StatementRunner::open(planning.as_deref().unwrap_or(context), request).await?;
+    if let Some((catalog, name)) = statement.target().and_then(|name| find_shared(&runner.shared, name)) {
+        let message = format!("`{name}` belongs to namespace {}, and a grant allows only reading it", catalog.owner);
+        return Err(statement_error(message, "copy it with CREATE TABLE … AS").into());
+    }
     match statement {
         CatalogStatement::CreateDatabase(creation, comment) => {
             Box::pin(definition::create_database(runner, creation, comment.as_deref())).await
         }
         CatalogStatement::CreateTable(creation, table) => Box::pin(definition::create_table(runner, creation, table)).await,
         CatalogStatement::CreateView(creation, query) => Box::pin(definition::create_view(runner, creation, query)).await,
-        CatalogStatement::Drop(removal) => Box::pin(definition::drop_object(runner, removal)).await,
+        CatalogStatement::Drop(statement) => Box::pin(removal::drop_object(runner, statement)).await,
+        CatalogStatement::Undrop(name, new_name) => Box::pin(removal::undrop_table(runner, name, new_name.as_deref())).await,
+        CatalogStatement::RetainDropped(days) => Box::pin(removal::set_retention(runner, *days)).await,
+        CatalogStatement::Grant(grant) => Box::pin(grants::change_grant(runner, grant)).await,
         CatalogStatement::Insert(insertion) => Box::pin(insertion::insert(runner, insertion)).await,
         CatalogStatement::Change(_) => runner.submit(request.job.clone(), None).await,
         CatalogStatement::Maintain(name, change) => Box::pin(maintenance::maintain(runner, name, change)).await,

@@ -22,6 +22,7 @@ use tonic::Status;
 
 use crate::catalog::outputs::TableOutput;
 use crate::catalog::resolve_in_catalog;
+use crate::catalog::shared::SharedCatalog;
 use crate::catalog::state::{CatalogState, DirectoryClaim, qualify};
 use crate::catalog::warehouse::{Warehouse, new_claim};
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
@@ -97,6 +98,7 @@ pub(super) struct StatementRunner<'a> {
     pub warehouse: Warehouse,
     /// The catalog when the statement began.
     pub state: CatalogState,
+    pub shared: Vec<SharedCatalog>,
 }
 
 impl<'a> StatementRunner<'a> {
@@ -104,7 +106,8 @@ impl<'a> StatementRunner<'a> {
         let settings = request.job.catalog_settings();
         let warehouse = Warehouse::open(&context.execution.stores, &context.store_root, &settings)?;
         let state = warehouse.load().await?;
-        Ok(Self { context, request, dialect: request.dialect, settings, warehouse, state })
+        let shared = Box::pin(tenancy::open_shared_catalogs(context)).await?;
+        Ok(Self { context, request, dialect: request.dialect, settings, warehouse, state, shared })
     }
 
     pub fn qualify(&self, name: &str) -> String {
@@ -135,8 +138,8 @@ impl<'a> StatementRunner<'a> {
     pub fn describe_job<'b>(&'b self, mut job: Job, state: &'b CatalogState) -> BoxFuture<'b, Result<SchemaRef, ExecutionError>> {
         Box::pin(async move {
             let schemas = ExtractScope::temporary(&self.context.store_root, Some(0));
-            let execution = &self.context.execution.with_extracts(&schemas);
-            resolve_in_catalog(&self.warehouse, state, &mut job).await?;
+            let reads = resolve_in_catalog(&self.warehouse, state, &self.shared, &mut job).await?;
+            let execution = &tenancy::admit_shared_reads(self.context, &job, &reads).await?.execution.with_extracts(&schemas);
             pin_job_models(&self.context.registry, &mut job).await?;
             let Job { prepare, tables, params, functions, sql_models, .. } = job.expand_sql()?.into_owned();
             let now_ns = self.request.now_ns;

@@ -3,7 +3,7 @@ import { useEffect, useState } from "../vendor/preact.js";
 import { param, redraw } from "./router.js";
 
 const TOKEN_KEY = "sheaf.session";
-const ROLES = ["viewer", "editor", "admin"];
+const ROLES = ["viewer", "analyst", "editor", "admin"];
 
 /** @type {Schemas["Session"]} */
 export const session = { user: "", mode: "", location: "", roles: {}, namespaces: [] };

@@ -20,6 +20,12 @@ pub enum CatalogStatement {
     CreateView(CreateTarget, SqlQuery),
     /// `DROP`.
     Drop(DropStatement),
+    /// `UNDROP TABLE`, with the name after `AS`.
+    Undrop(String, Option<String>),
+    /// `ALTER CATALOG SET RETAIN DROPPED TO`, with the number of days.
+    RetainDropped(u16),
+    /// `GRANT` or `REVOKE`.
+    Grant(GrantStatement),
     /// `INSERT` or `TRUNCATE`.
     Insert(Box<InsertStatement>),
     /// `MERGE`, `UPDATE`, `DELETE` or `OPTIMIZE`.
@@ -39,7 +45,7 @@ impl CatalogStatement {
             Self::Insert(insertion) => Some(&insertion.table),
             Self::Change(change) => Some(&change.table),
             Self::Maintain(name, _) => Some(name),
-            Self::CreateDatabase(..) | Self::Show(_) => None,
+            Self::CreateDatabase(..) | Self::Undrop(..) | Self::RetainDropped(_) | Self::Grant(_) | Self::Show(_) => None,
         }
     }
 }
@@ -148,6 +154,21 @@ pub struct DropStatement {
     pub may_be_absent: bool,
     /// Whether a database is dropped with its tables and views.
     pub cascades: bool,
+    /// Whether it has `PURGE`, which deletes the files of managed tables at once.
+    pub purges: bool,
+}
+
+/// `GRANT SELECT` or `REVOKE SELECT`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GrantStatement {
+    /// Whether it is `GRANT`.
+    pub is_granted: bool,
+    /// The kind of the object. Tables include views.
+    pub kind: ObjectKind,
+    /// The name of the object.
+    pub name: String,
+    /// The namespace that may read it.
+    pub grantee: String,
 }
 
 /// `INSERT`, or `TRUNCATE`, which overwrites with no rows.
@@ -185,6 +206,10 @@ pub enum ShowStatement {
     },
     /// `SHOW ALL TABLES`.
     AllTables,
+    /// `SHOW TABLES DROPPED`.
+    DroppedTables,
+    /// `SHOW GRANTS`, with the object after `ON`.
+    Grants(Option<(ObjectKind, String)>),
     /// `SHOW COLUMNS IN`.
     Columns(String),
     /// `SHOW PARTITIONS`.

@@ -1,4 +1,4 @@
-//! Parses `CREATE`, `DROP` and `USE` of databases, tables and views.
+//! Parses `CREATE`, `DROP`, `UNDROP` and `USE` of databases, tables and views.
 
 use std::collections::BTreeMap;
 
@@ -169,11 +169,31 @@ fn parse_option(parser: &mut Parser<'_, impl Grammar>, table: &mut TableDeclarat
 
 pub(super) fn parse_drop(parser: &mut Parser<'_, impl Grammar>) -> SqlResult<StatementKind> {
     let Some(kind) = eat_object_kind(parser) else { return Ok(StatementKind::Unsupported) };
-    parser.usage = Some("write DROP TABLE|VIEW [IF EXISTS] name, or DROP DATABASE [IF EXISTS] name [CASCADE]");
+    parser.usage = Some("write DROP TABLE|VIEW [IF EXISTS] name [PURGE], or DROP DATABASE [IF EXISTS] name [CASCADE] [PURGE]");
     let may_be_absent = parser.eat("if exists");
     let name = if kind == ObjectKind::Database { parser.dotted_name()? } else { parser.target_name()? };
-    let cascades = parser.eat_any("restrict purge").is_none() && kind == ObjectKind::Database && parser.eat("cascade");
-    Ok(CatalogStatement::Drop(DropStatement { kind, name, may_be_absent, cascades }).into())
+    let cascades = !parser.eat("restrict") && kind == ObjectKind::Database && parser.eat("cascade");
+    let purges = parser.eat("purge");
+    Ok(CatalogStatement::Drop(DropStatement { kind, name, may_be_absent, cascades, purges }).into())
+}
+
+pub(super) fn parse_undrop(parser: &mut Parser<'_, impl Grammar>) -> SqlResult<StatementKind> {
+    parser.usage = Some("write UNDROP TABLE name [AS new_name]");
+    let name = parser.dotted_name()?;
+    let new_name = parser.eat("as").then(|| parser.dotted_name()).transpose()?;
+    Ok(CatalogStatement::Undrop(name, new_name).into())
+}
+
+pub(super) fn parse_alter_catalog(parser: &mut Parser<'_, impl Grammar>) -> SqlResult<StatementKind> {
+    parser.usage = Some("write ALTER CATALOG SET RETAIN DROPPED TO number DAYS");
+    for keyword in ["set", "retain", "dropped", "to"] {
+        parser.expect(keyword)?;
+    }
+    let days = parser.constant("a whole number up to 365", |days| days.parse().ok().filter(|days| *days <= 365))?;
+    if !parser.eat("day") {
+        parser.expect("days")?;
+    }
+    Ok(CatalogStatement::RetainDropped(days).into())
 }
 
 pub(super) fn parse_use(parser: &mut Parser<'_, impl Grammar>) -> SqlResult<StatementKind> {

@@ -38,6 +38,8 @@ pub(super) fn parse_show(parser: &mut Parser<'_, impl Grammar>) -> SqlResult<Sta
     parser.usage = Some(SHOW_USAGE);
     let listing = if parser.eat("all tables") {
         ShowStatement::AllTables
+    } else if parser.eat("tables dropped") {
+        ShowStatement::DroppedTables
     } else if parser.eat("columns in") || parser.eat("columns from") {
         ShowStatement::Columns(parser.target_name()?)
     } else if parser.eat("partitions") {

@@ -7,6 +7,7 @@ pub mod catalog;
 mod clauses;
 pub mod create_model;
 mod definition;
+mod grants;
 mod insertion;
 mod kind;
 mod listing;
@@ -55,6 +56,11 @@ fn list_rules<G: Grammar>() -> Vec<(&'static str, StatementRule<G>)> {
         ("create or replace model", |parser| parse_create_model(parser, ExistingObjectRule::Replace)),
         ("create", definition::parse_create),
         ("drop", definition::parse_drop),
+        ("undrop table", definition::parse_undrop),
+        ("alter catalog", definition::parse_alter_catalog),
+        ("grant", |parser| grants::parse_change(parser, /* is_granted */ true)),
+        ("revoke", |parser| grants::parse_change(parser, /* is_granted */ false)),
+        ("show grants", grants::parse_show),
         ("alter table", maintenance::parse_alter_table),
         ("vacuum", maintenance::parse_vacuum),
         ("restore", maintenance::parse_restore),

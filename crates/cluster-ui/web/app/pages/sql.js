@@ -119,7 +119,7 @@ function CatalogTables({ namespace, onChoose }) {
 
 export function SqlPage() {
   const namespace = currentNamespace();
-  const denial = findDenial("editor", namespace);
+  const denial = findDenial("analyst", namespace);
   const [state, setState] = useState(/** @type {any} */ ({}));
   useEffect(() => () => state.running?.abort(), [state.running]);
   const [choices, setChoices] = useState(0);
