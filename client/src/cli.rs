@@ -31,7 +31,7 @@ use sheaf_errors::ExitReason;
 use sheaf_numeric::number_format;
 use sheaf_table_spec::duration::parse_duration as duration;
 
-pub use access::{AuditArgs, NamespaceArgs, NamespacesCommand, RolesCommand, TokensCommand, UsageArgs};
+pub use access::{AuditArgs, ConnectionsCommand, NamespaceArgs, NamespacesCommand, RolesCommand, TokensCommand, UsageArgs};
 pub use cluster::{
     ClusterCommand, ClusterRequestArgs, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, CredentialArgs, DrainArgs,
     StartArgs, StatusArgs, TlsArgs, WorkerArgs,
@@ -265,6 +265,9 @@ pub enum CliCommand {
     /// Grants, revokes and lists the roles of users in namespaces
     #[command(subcommand, after_help = "Examples:\n  sheaf roles grant ada editor --namespace team-a\n  sheaf roles list")]
     Roles(RolesCommand),
+    /// Adds, removes and lists the cluster's connections to databases and table catalogs
+    #[command(subcommand, after_help = "Example:\n  sheaf connections list")]
+    Connections(ConnectionsCommand),
     /// Shows the audit log: who submitted or cancelled jobs, promoted models, or changed triggers, permissions or members
     #[command(after_help = "Examples:\n  sheaf audit\n  sheaf audit --namespace team-a --limit 1000 -o json")]
     Audit(AuditArgs),

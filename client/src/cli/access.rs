@@ -1,4 +1,4 @@
-//! Arguments of the access control commands: `sheaf tokens`, `namespaces`, `roles`, `audit` and `usage`.
+//! Arguments of the access control commands: `sheaf tokens`, `namespaces`, `roles`, `connections`, `audit` and `usage`.
 
 use std::time::Duration;
 
@@ -91,6 +91,46 @@ pub struct NamespaceArgs {
     /// Output format and cluster connection.
     #[command(flatten)]
     pub request: ClusterRequestArgs,
+}
+
+/// Subcommands of `sheaf connections`.
+#[derive(Debug, Subcommand)]
+pub enum ConnectionsCommand {
+    /// Adds a connection, or replaces the one of that name; no node has to restart
+    #[command(
+        after_help = "Example:\n  sheaf connections add crm --driver postgresql --uri 'postgresql://sheaf:${secret:crm}@db/crm' --namespace team-a"
+    )]
+    Add {
+        /// Name by which tables refer to it
+        name: String,
+        /// `iceberg`, or the name of an ADBC driver such as `postgresql`
+        #[arg(long)]
+        driver: String,
+        /// Address, with ${secret:NAME} in place of a password
+        #[arg(long, default_value = "", hide_default_value = true)]
+        uri: String,
+        /// Namespace that may use it; repeat for several [default: those that were never created]
+        #[arg(long, value_name = "NAMESPACE")]
+        namespace: Vec<String>,
+        /// The driver's other keys, as a JSON object
+        #[arg(long, value_name = "JSON", default_value = "{}", hide_default_value = true)]
+        settings: String,
+        /// Output format and cluster connection.
+        #[command(flatten)]
+        request: ClusterRequestArgs,
+    },
+    /// Removes a connection; work that is running keeps it
+    #[command(after_help = "Example:\n  sheaf connections remove crm")]
+    Remove {
+        /// Name of the connection
+        name: String,
+        /// Output format and cluster connection.
+        #[command(flatten)]
+        request: ClusterRequestArgs,
+    },
+    /// Lists the connections that were added
+    #[command(after_help = "Example:\n  sheaf connections list -o json")]
+    List(ClusterRequestArgs),
 }
 
 /// Subcommands of `sheaf roles`.

@@ -1,14 +1,17 @@
-//! Access control commands: `sheaf whoami`, `tokens`, `namespaces`, `roles` and `audit`.
+//! Access control commands: `sheaf whoami`, `tokens`, `namespaces`, `roles`, `connections` and `audit`.
 
 use serde_json::{Map, Value, json};
 use sheaf_cluster_runtime::api_token::ApiToken;
 use sheaf_cluster_runtime::connect::ClusterChannel;
-use sheaf_errors::ExitReason;
+use sheaf_data_storage::connections::ConnectionConfig;
+use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_proto::v1::access_service_client::AccessServiceClient;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 
 use super::{print, print_json, print_result, setup};
-use crate::cli::{AuditArgs, ClusterRequestArgs, NamespacesCommand, OutputFormat, RolesCommand, TokensCommand};
+use crate::cli::{
+    AuditArgs, ClusterRequestArgs, ConnectionsCommand, NamespacesCommand, OutputFormat, RolesCommand, TokensCommand,
+};
 use crate::connect::{connect_channel, resolve_connection};
 use crate::error::CommandError;
 use crate::render::access::{describe_object, list_objects};
@@ -27,6 +30,7 @@ const NAMESPACE_COLUMNS: &[&str] = &[
     "allow_python",
 ];
 const ROLE_COLUMNS: &[&str] = &["user", "namespace", "role"];
+const CONNECTION_COLUMNS: &[&str] = &["name", "driver", "uri", "namespaces"];
 const AUDIT_COLUMNS: &[&str] = &["time", "user", "action", "namespace", "object", "detail"];
 
 /// Runs `sheaf whoami`.
@@ -157,6 +161,46 @@ async fn revoke_role(user: &str, namespace: &str, request: &ClusterRequestArgs) 
     }
     let result = json!({"user": user, "namespace": namespace, "role": null});
     print_result(request.output, &result, |_, _| format!("revoked the role of {user} in namespace {namespace}"))
+}
+
+/// Runs a `sheaf connections` subcommand.
+pub async fn connections(command: ConnectionsCommand) -> Result<ExitReason, CommandError> {
+    match command {
+        ConnectionsCommand::Add { name, driver, uri, namespace, settings, request } => {
+            // The parser's own message would quote the text, which may have a secret.
+            let invalid = |_| CommandError::usage("--settings must be a JSON object with the driver's other keys");
+            let mut definition: Map<String, Value> = serde_json::from_slice(settings.as_bytes()).map_err(invalid)?;
+            definition
+                .extend([("name", name), ("driver", driver), ("uri", uri)].map(|(key, text)| (key.to_owned(), json!(text))));
+            definition.extend((!namespace.is_empty()).then(|| ("namespaces".to_owned(), json!(namespace))));
+            let definition = Value::Object(definition);
+
+            // A secret must not even be sent.
+            let connection: ConnectionConfig = serde_json::from_value(definition.clone()).map_err(invalid)?;
+            connection.check_storable().map_err(CommandError::usage)?;
+            connect(&request).await?.put_connection(v1::PutConnectionRequest { connection: definition.to_string() }).await?;
+            print_object(&request, &definition, CONNECTION_COLUMNS)
+        }
+        ConnectionsCommand::Remove { name, request } => {
+            // The server accepts an absent connection, so that the call can be repeated.
+            if list_connections(&request).await?.iter().all(|connection| connection["name"] != name.as_str()) {
+                let message = format!("the cluster has no connection `{name}`; `sheaf connections list` lists them");
+                return Err(CommandError::new(ExitReason::NotFound, message));
+            }
+            connect(&request).await?.remove_connection(v1::RemoveConnectionRequest { name: name.clone() }).await?;
+            print_result(request.output, &json!({"name": name}), |_, _| format!("removed the connection {name}"))
+        }
+        ConnectionsCommand::List(request) => {
+            let hint = "no connections; a cluster administrator can add one with `sheaf connections add`";
+            print_list(&request, list_connections(&request).await?, CONNECTION_COLUMNS, hint)
+        }
+    }
+}
+
+async fn list_connections(request: &ClusterRequestArgs) -> Result<Vec<Value>, CommandError> {
+    let listed = connect(request).await?.list_connections(v1::ListConnectionsRequest {}).await?.into_inner().connections;
+    let parsed: Result<Vec<Value>, _> = listed.iter().map(|text| serde_json::from_slice(text.as_bytes())).collect();
+    Ok(parsed.map_err(ExecutionError::internal)?)
 }
 
 /// Runs `sheaf audit`.

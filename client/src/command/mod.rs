@@ -139,6 +139,7 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Whoami(args) => block_on(access::whoami(args)),
         CliCommand::Tokens(command) => block_on(access::tokens(command)),
         CliCommand::Namespaces(command) => block_on(access::namespaces(command)),
+        CliCommand::Connections(command) => block_on(access::connections(command)),
         CliCommand::Roles(command) => block_on(access::roles(command)),
         CliCommand::Audit(args) => block_on(access::audit(args)),
         CliCommand::Usage(args) => block_on(usage::usage(args)),

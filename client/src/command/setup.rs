@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use sheaf_data_storage::connections::{CONNECTIONS_VARIABLE, ConnectionConfig};
 use sheaf_data_storage::scratch::ScratchDir;
+use sheaf_data_storage::secrets::SECRETS_VARIABLE;
 use sheaf_data_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_remote};
 use sheaf_errors::{ExecutionError, ExitReason, JobError};
 use sheaf_job_spec::file::{self, JobDiagnostic, JobFile, JobOverrides, JobSource};
@@ -161,7 +162,13 @@ pub fn store_options(store: &str, roots: &[PathBuf]) -> Result<StoreOptions, Com
         true => allow_remote(&mut remotes, store),
         false => local_roots.push(PathBuf::from(store)),
     }
-    Ok(StoreOptions { local_roots, remotes, connections: configured_connections()?, remedy: ALLOW_ROOT_HINT.to_owned() })
+    Ok(StoreOptions {
+        local_roots,
+        remotes,
+        connections: configured_connections()?,
+        secrets: configured_secrets(),
+        remedy: ALLOW_ROOT_HINT.to_owned(),
+    })
 }
 
 /// Returns options that allow access to `roots` only, for commands that do not use a store.
@@ -190,7 +197,13 @@ pub fn allow_options(locations: &[String], hint: &str) -> Result<StoreOptions, C
         }
         local_roots.push(directory);
     }
-    Ok(StoreOptions { local_roots, remotes, connections: configured_connections()?, remedy: hint.to_owned() })
+    Ok(StoreOptions {
+        local_roots,
+        remotes,
+        connections: configured_connections()?,
+        secrets: configured_secrets(),
+        remedy: hint.to_owned(),
+    })
 }
 
 /// Allows an object store prefix. It uses the credentials configured for the same bucket if there are any, and
@@ -217,6 +230,10 @@ fn configured_remotes() -> Result<Vec<RemoteStoreConfig>, CommandError> {
         remotes.extend(entries);
     }
     Ok(remotes)
+}
+
+fn configured_secrets() -> Option<PathBuf> {
+    std::env::var_os(SECRETS_VARIABLE).filter(|source| !source.is_empty()).map(PathBuf::from)
 }
 
 fn configured_connections() -> Result<Vec<ConnectionConfig>, CommandError> {

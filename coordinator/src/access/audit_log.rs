@@ -76,6 +76,10 @@ pub enum AuditAction {
     NamespaceCreated,
     /// The settings of a namespace were changed. The object is its name, and the detail the new settings.
     NamespaceUpdated,
+    /// A connection was added or replaced. The object is its name.
+    ConnectionPut,
+    /// A connection was removed. The object is its name.
+    ConnectionRemoved,
     /// A coordinator was added to the Raft group. The object is `ID=HOST:PORT`.
     MemberAdded,
     /// A coordinator was removed from the Raft group. The object is its node ID.

@@ -10,11 +10,13 @@
 //! | `roles.rs` | the roles, and their grants to users |
 //! | `table_grants.rs` | the tables, views and databases that namespaces share |
 //! | `namespaces.rs` | the allowed locations and the quota of a namespace |
+//! | `connections.rs` | the databases and catalogs that are stored in the cluster |
 //! | `audit_log.rs` | writes and reads audit records, and archives old ones in the store |
 //! | `entries.rs` | reads and updates JSON values in the replicated state |
 
 pub mod audit_log;
 mod caller;
+pub(crate) mod connections;
 mod entries;
 pub mod namespaces;
 pub mod roles;

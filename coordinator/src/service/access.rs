@@ -1,4 +1,4 @@
-//! The access service: the gRPC API for API tokens, namespaces, roles and the audit log.
+//! The access service: the gRPC API for API tokens, namespaces, roles, connections and the audit log.
 //!
 //! Each method checks the caller's permission before it looks at the arguments, so that an error reveals nothing.
 
@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use crate::access::audit_log::{self, AuditRecord};
 use crate::access::roles::{self, RoleGrants};
 use crate::access::tokens::{self, TokenRecord, TokenRegistration};
-use crate::access::{ALL_NAMESPACES, AuditEvent, Caller, NamespaceRole, NamespaceSettings, namespaces};
+use crate::access::{ALL_NAMESPACES, AuditEvent, Caller, NamespaceRole, NamespaceSettings, connections, namespaces};
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::tenancy::{apply_quotas, check_locations};
@@ -196,6 +196,36 @@ impl AccessService for AccessServiceImpl {
         let mut roles: Vec<_> = grants.iter().flat_map(|(user, grants)| encode_grants(user, grants)).collect();
         roles.retain(|role| role.user == caller.name() || caller.role_in(&role.namespace) == Some(NamespaceRole::Admin));
         Ok(Response::new(v1::ListRolesResponse { roles }))
+    }
+
+    async fn put_connection(
+        &self,
+        request: Request<v1::PutConnectionRequest>,
+    ) -> Result<Response<v1::PutConnectionResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
+        caller.require_cluster_admin()?;
+        self.0.serve_as_leader(connections::put_connection(&self.0, caller.name(), &request.get_ref().connection)).await?;
+        Ok(Response::new(v1::PutConnectionResponse {}))
+    }
+
+    async fn remove_connection(
+        &self,
+        request: Request<v1::RemoveConnectionRequest>,
+    ) -> Result<Response<v1::RemoveConnectionResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
+        caller.require_cluster_admin()?;
+        self.0.serve_as_leader(connections::set_connection(&self.0, caller.name(), &request.get_ref().name, None)).await?;
+        Ok(Response::new(v1::RemoveConnectionResponse {}))
+    }
+
+    async fn list_connections(
+        &self,
+        request: Request<v1::ListConnectionsRequest>,
+    ) -> Result<Response<v1::ListConnectionsResponse>, Status> {
+        Caller::from_request(&request)?.require_cluster_admin()?;
+        let stored = self.read(connections::list_connections(&self.0)).await?;
+        let connections = stored.iter().map(|connection| serde_json::json!(connection).to_string()).collect();
+        Ok(Response::new(v1::ListConnectionsResponse { connections }))
     }
 
     async fn list_audit_records(

@@ -70,6 +70,7 @@ impl DataService for DataServiceImpl {
                 allowed_locations,
                 access_hint,
                 connections,
+                stored_connections: context.execution.stores.list_stored_connections(),
                 python_namespace,
             };
             let inspection = self.workers.run_inspection(to_json(&task)?.into(), namespace, task.python_namespace.as_deref());

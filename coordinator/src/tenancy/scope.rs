@@ -29,7 +29,7 @@ const SCOPED_SPEC_PREFIX: &str = "namespace:";
 
 /// Returns the context for new work in a namespace: a scoped one if it has been created, otherwise the cluster-wide one.
 pub async fn enter_namespace(context: &CoordinatorContext, namespace: &str) -> Result<CoordinatorContext, ExecutionError> {
-    let context = context.unscoped();
+    let context = &*load_connections(context).await?;
     let Some(settings) = access::find_namespace(context, namespace).await? else {
         return Ok(limit_connections(context, namespace));
     };
@@ -60,7 +60,7 @@ pub async fn serve_in_namespace<T, F: Future<Output = Result<T, Status>>>(
 /// Returns the context in which a job runs.
 pub async fn enter_job_namespace(context: &CoordinatorContext, record: &JobRecord) -> Result<CoordinatorContext, ExecutionError> {
     if !record.spec.starts_with(SCOPED_SPEC_PREFIX) {
-        return Ok(limit_connections(context.unscoped(), &record.namespace));
+        return Ok(limit_connections(&*load_connections(context).await?, &record.namespace));
     }
     let scoped = enter_namespace(context, &record.namespace).await?;
     match scoped.namespace().is_some() {
@@ -109,6 +109,13 @@ pub fn parse_spec_hash(reference: &str) -> &str {
 pub async fn load_spec(context: &CoordinatorContext, record: &JobRecord) -> Result<AcceptedJobSpec, ExecutionError> {
     let documents = open_job_store(context, record)?.documents;
     documents.get_record(parse_spec_hash(&record.spec)).await
+}
+
+/// Returns the cluster-wide context with the connections that the cluster has now.
+async fn load_connections(context: &CoordinatorContext) -> Result<Box<CoordinatorContext>, ExecutionError> {
+    let context = context.unscoped();
+    let stored = access::connections::list_connections(context).await?;
+    Ok(Box::new(context.with_stores(context.execution.stores.with_stored_connections(stored))))
 }
 
 /// Returns the cluster-wide context with only the connections of a namespace that has not been created.

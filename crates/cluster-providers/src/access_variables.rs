@@ -4,7 +4,7 @@
 pub(crate) const EXTERNAL_REVISION_VARIABLE: &str = "SHEAF_EXTERNAL_REVISION";
 
 /// The beginnings of their names. `PG` is that of PostgreSQL's client library.
-const ACCESS_PREFIXES: [&str; 11] = [
+const ACCESS_PREFIXES: [&str; 12] = [
     "AWS_",
     "AZURE_",
     "CLOUDSDK_",
@@ -13,6 +13,7 @@ const ACCESS_PREFIXES: [&str; 11] = [
     "SHEAF_CONNECTIONS",
     "SHEAF_PYTHON_",
     "SHEAF_S3",
+    "SHEAF_SECRETS",
     "SHEAF_STORES",
     "SHEAF_WORKER_PYTHON",
     "SSL_CERT_",

@@ -4,6 +4,7 @@
 //! passes the result to a subprocess, which can read only what both of them allow.
 
 use serde::{Deserialize, Serialize};
+use sheaf_data_storage::connections::ConnectionConfig;
 use sheaf_data_storage::stores::StoreOptions;
 
 /// The kind that distinguishes an inspection task from the schema inference tasks on the same stream.
@@ -26,6 +27,9 @@ pub struct InspectionTask {
     /// The names of the connections that the task may use.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub connections: Vec<String>,
+    /// The definitions of those that are stored in the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stored_connections: Vec<ConnectionConfig>,
     /// The namespace, if it may run Python code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub python_namespace: Option<String>,

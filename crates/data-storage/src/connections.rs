@@ -1,14 +1,18 @@
 //! Connections: the addresses and credentials of databases and table catalogs.
 //!
-//! The operator configures them in each process. Jobs, plans and messages between nodes contain only their names.
+//! The operator configures them in each process, or *stores* them in the cluster with [references](crate::secrets) in place of
+//! their secrets. Jobs and plans contain only their names.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::Path;
 
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::secrets::{SECRETS_VARIABLE, read_secret, substitute};
 
 /// The environment variable that lists the connections.
 pub const CONNECTIONS_VARIABLE: &str = "SHEAF_CONNECTIONS";
@@ -34,6 +38,12 @@ pub struct ConnectionConfig {
     /// All other keys.
     #[serde(flatten)]
     pub settings: ConnectionSettings,
+    /// Whether it comes from the cluster, and may therefore have secret references.
+    #[serde(skip)]
+    pub(crate) is_stored: bool,
+    /// The secrets that have replaced the references.
+    #[serde(skip)]
+    resolved_secrets: Vec<String>,
 }
 
 /// The keys of a connection that depend on its driver.
@@ -87,9 +97,56 @@ impl ConnectionConfig {
         self.namespaces.as_ref().map_or(!is_created, |names| can_be_listed && names.iter().any(|name| name == namespace))
     }
 
-    /// Removes the connection's secrets from a message of a driver or a server.
-    pub fn redact(&self, message: &str) -> String {
-        let mut secrets = Vec::new();
+    /// Checks that the connection may be stored in the cluster. The error quotes no value.
+    pub fn check_storable(&self) -> Result<(), String> {
+        const PLACEHOLDER: &str = "REFERENCE";
+        let is_name =
+            |name: &str| (1..=64).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+        if !is_name(&self.name) || !is_name(&self.driver) {
+            return Err("the names of a connection and of its driver must have 1 to 64 letters, digits, `_` and `-`".to_owned());
+        }
+        let masked = self.replace_references(&mut |_| PLACEHOLDER.to_owned())?;
+        match masked.list_secrets().iter().all(|secret| secret.is_empty() || secret.contains(PLACEHOLDER)) {
+            true => Ok(()),
+            false => Err(format!(
+                "the connection has a password, key or token, which would enter the cluster's log; write ${{secret:NAME}} in its \
+                 place, and put it into {SECRETS_VARIABLE} on the nodes"
+            )),
+        }
+    }
+
+    /// Returns the connection with the secrets from `source` in place of its references.
+    pub(crate) async fn resolve_secrets(&self, source: &Path) -> Result<Self, String> {
+        let mut secrets = BTreeMap::new();
+        self.replace_references(&mut |name| secrets.entry(name.to_owned()).or_insert_with(String::new).clone())?;
+        for (name, secret) in &mut secrets {
+            *secret = read_secret(source, name).await.map_err(|reason| {
+                format!(
+                    "cannot read the secret `{name}` from {}: {reason}; provide it on every node, or set {SECRETS_VARIABLE}",
+                    source.display()
+                )
+            })?;
+        }
+        let resolved = self.replace_references(&mut |name| secrets[name].clone())?;
+        Ok(Self { resolved_secrets: secrets.into_values().collect(), ..resolved })
+    }
+
+    fn replace_references(&self, look_up: &mut dyn FnMut(&str) -> String) -> Result<Self, String> {
+        let mut replaced = Self { uri: substitute(&self.uri, look_up)?, ..self.clone() };
+        let mut values: Vec<&mut Value> = replaced.settings.0.values_mut().collect();
+        while let Some(value) = values.pop() {
+            match value {
+                Value::String(text) => *text = substitute(text, look_up)?,
+                Value::Object(entries) => values.extend(entries.values_mut()),
+                _ => {}
+            }
+        }
+        Ok(replaced)
+    }
+
+    /// Returns the passwords, keys and tokens, and the parts of them that a message may quote.
+    fn list_secrets(&self) -> Vec<String> {
+        let mut secrets = self.resolved_secrets.clone();
         for password in find_passwords(&self.uri) {
             // A driver splits a password at a delimiter that is not escaped, and reports the parts as a host or a port.
             let fragments = password.split(['@', '/', ':', '?', '#', ',', ' ', '\'', '=', '&']);
@@ -100,7 +157,12 @@ impl ConnectionConfig {
         for (name, value) in &self.settings.0 {
             collect_secrets(name, value, &mut secrets);
         }
+        secrets
+    }
 
+    /// Removes the connection's secrets from a message of a driver or a server.
+    pub fn redact(&self, message: &str) -> String {
+        let mut secrets = self.list_secrets();
         secrets.retain(|secret| !secret.is_empty());
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         secrets.iter().fold(message.to_owned(), |message, secret| message.replace(secret.as_str(), "***"))

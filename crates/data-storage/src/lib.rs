@@ -18,5 +18,6 @@ pub mod read_transform;
 pub mod record_checksum;
 mod sandbox;
 pub mod scratch;
+pub mod secrets;
 pub mod stores;
 pub mod timestamp;

@@ -99,6 +99,9 @@ pub struct StoreOptions {
     /// The databases and table catalogs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub connections: Vec<ConnectionConfig>,
+    /// The [source of secrets](crate::secrets), unless it is the default one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<PathBuf>,
     /// Instructions for allowing more locations, which are added to the error for a rejected one. It may be empty.
     pub remedy: String,
 }
@@ -150,6 +153,8 @@ pub struct StoreRegistry {
     /// The counter of the requests that are sent through this handle and its clones.
     meter: Option<RequestMeter>,
     connections: Arc<[ConnectionConfig]>,
+    /// The source of secrets.
+    secrets: Arc<FsPath>,
     /// The names of the connections that this handle may use, unless it may use all.
     allowed_connections: Option<Arc<[String]>>,
     /// The tables of other namespaces that this handle may read.
@@ -230,6 +235,7 @@ impl StoreRegistry {
             reads: None,
             meter: None,
             connections: options.connections.into(),
+            secrets: options.secrets.unwrap_or_else(|| crate::secrets::DEFAULT_SOURCE.into()).into(),
             allowed_connections: None,
             grants: None,
         })

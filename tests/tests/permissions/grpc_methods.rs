@@ -23,13 +23,14 @@ use sheaf_tests::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 use tonic::{Code, Status};
 
 use self::Requirement::{AnyRole, ClusterAdmin, NodeCertificate, Open, RoleForObject, RoleInNamespace, TokenOwner, ValidToken};
-use self::Role::{Admin, Editor, Viewer};
+use self::Role::{Admin, Analyst, Editor, Viewer};
 use super::harness::{OPERATOR, TeamCluster, cluster_options, text_of};
 use crate::security::call;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
     Viewer,
+    Analyst,
     Editor,
     Admin,
 }
@@ -69,7 +70,7 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.JobService/GetClusterHistory", AnyRole),
     ("/sheaf.v1.JobService/GetUsage", AnyRole),
     ("/sheaf.v1.JobService/DrainWorker", ClusterAdmin),
-    ("/sheaf.v1.QueryService/RunQuery", RoleInNamespace(Editor)),
+    ("/sheaf.v1.QueryService/RunQuery", RoleInNamespace(Analyst)),
     ("/sheaf.v1.TriggerService/PutTrigger", RoleInNamespace(Editor)),
     ("/sheaf.v1.TriggerService/ListTriggers", AnyRole),
     ("/sheaf.v1.TriggerService/RemoveTrigger", RoleForObject(Editor)),
@@ -83,7 +84,7 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.ModelService/AddObservation", RoleInNamespace(Editor)),
     ("/sheaf.v1.DataService/PlanJob", RoleInNamespace(Editor)),
     ("/sheaf.v1.DataService/InspectData", RoleInNamespace(Editor)),
-    ("/sheaf.v1.DataService/ResolvePath", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/ResolvePath", RoleInNamespace(Analyst)),
     ("/sheaf.v1.DataService/FindUpload", RoleInNamespace(Editor)),
     ("/sheaf.v1.DataService/UploadTable", RoleInNamespace(Editor)),
     ("/sheaf.v1.DataService/FindDocument", RoleInNamespace(Editor)),
@@ -103,6 +104,9 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.AccessService/RevokeToken", TokenOwner),
     ("/sheaf.v1.AccessService/CreateNamespace", ClusterAdmin),
     ("/sheaf.v1.AccessService/UpdateNamespace", ClusterAdmin),
+    ("/sheaf.v1.AccessService/PutConnection", ClusterAdmin),
+    ("/sheaf.v1.AccessService/RemoveConnection", ClusterAdmin),
+    ("/sheaf.v1.AccessService/ListConnections", ClusterAdmin),
     ("/sheaf.v1.AccessService/ListNamespaces", ValidToken),
     ("/sheaf.v1.AccessService/GrantRole", RoleInNamespace(Admin)),
     ("/sheaf.v1.AccessService/RevokeRole", RoleInNamespace(Admin)),
@@ -136,6 +140,7 @@ const CASES: &[(&str, Requirement)] = &[
 /// The users that have a role: the name, the role and the namespace.
 const USERS: &[(&str, Role, &str)] = &[
     ("red-viewer", Viewer, "red"),
+    ("red-analyst", Analyst, "red"),
     ("red-editor", Editor, "red"),
     ("red-admin", Admin, "red"),
     ("blue-admin", Admin, "blue"),
@@ -388,6 +393,14 @@ impl RequestFixture {
             "ListNamespaces" => client.list_namespaces(v1::ListNamespacesRequest {}).await.map(drop),
             "GrantRole" => client.grant_role(v1::GrantRoleRequest { user, namespace, role: "viewer".to_owned() }).await.map(drop),
             "RevokeRole" => client.revoke_role(v1::RevokeRoleRequest { user, namespace }).await.map(drop),
+            "PutConnection" => {
+                let connection = r#"{"name": "crm", "driver": "sqlite", "uri": "crm.db"}"#.to_owned();
+                client.put_connection(v1::PutConnectionRequest { connection }).await.map(drop)
+            }
+            "RemoveConnection" => {
+                client.remove_connection(v1::RemoveConnectionRequest { name: "crm".to_owned() }).await.map(drop)
+            }
+            "ListConnections" => client.list_connections(v1::ListConnectionsRequest {}).await.map(drop),
             "ListRoles" => client.list_roles(v1::ListRolesRequest {}).await.map(drop),
             "ListAuditRecords" => client.list_audit_records(v1::ListAuditRecordsRequest { namespace, limit: 1 }).await.map(drop),
             _ => panic!("add a request for {method}"),

@@ -53,6 +53,7 @@ async fn run_in_sandbox(
     let scope = UserCodeScope { namespace, job_directory, ..create_scope(&task.store, request.python_timeout_seconds()) };
     let python = LocalPython::new(options, &stores, scope);
     let stores = stores.narrow_to(&task.allowed_locations, task.access_hint);
+    let stores = stores.with_stored_connections(task.stored_connections);
     let stores = stores.with_connections(|connection| task.connections.contains(&connection.name));
     request.resolve_tables(&ModelRegistry::new(stores.clone(), &task.store)).await?;
     if let Some(job) = request.unpinned_job() {

@@ -104,18 +104,18 @@ pub(super) struct ExtractionTask {
     pub directory: String,
 }
 
-/// Runs a serialized task, and returns its serialized outcome.
+/// Runs a task that is serialized together with the stored connections that it needs, and returns its serialized outcome.
 pub async fn run_extraction(stores: &StoreRegistry, task: &[u8]) -> Result<Bytes, serde_json::Error> {
-    let task: ExtractionTask = serde_json::from_slice(task)?;
-    Ok(serde_json::to_vec(&task.run(stores).await)?.into())
+    let (task, connections): (ExtractionTask, Vec<ConnectionConfig>) = serde_json::from_slice(task)?;
+    Ok(serde_json::to_vec(&task.run(&stores.with_stored_connections(connections)).await)?.into())
 }
 
 impl ExtractionTask {
     /// Runs the query, and repeats it if it is interrupted. Dropping the future kills the subprocess.
     pub(super) async fn run(&self, stores: &StoreRegistry) -> Result<StoredExtract, ExecutionError> {
-        let connection = stores.connection(&self.connection)?;
         let mut backoff = ExponentialBackoff::new(FIRST_RETRY_DELAY, LAST_RETRY_DELAY);
         loop {
+            let connection = &stores.resolve_connection(&self.connection).await?;
             let location = choose_directory(&self.directory);
             let extracted_at = format_rfc3339(now_ns());
             let outcome = self.run_driver(stores, connection, &location).await;

@@ -119,7 +119,9 @@ impl ExtractScope {
 
         let stored = match context.workers {
             Some(workers) => {
-                let encoded = serde_json::to_vec(task).map_err(ExecutionError::internal)?;
+                let mut connections = context.stores.list_stored_connections();
+                connections.retain(|connection| connection.name == task.connection);
+                let encoded = serde_json::to_vec(&(task, connections)).map_err(ExecutionError::internal)?;
                 let output = workers.run_on_worker(EXTRACTION_TASK_KIND, encoded.into(), is_job).await;
                 let output = output.map_err(|reason| DataError::input(format!("connection `{}`", task.connection), reason))?;
                 serde_json::from_slice::<Result<StoredExtract, ExecutionError>>(&output).map_err(ExecutionError::internal)??

@@ -12,11 +12,39 @@ impl StoreRegistry {
         found.ok_or_else(|| {
             let available = if allowed.is_empty() { "none".to_owned() } else { allowed.join(", ") };
             let remedy = format!(
-                "add it to {CONNECTIONS_VARIABLE} on every node, or create this namespace and add it to the connection's \
-                 `namespaces` (available: {available})"
+                "add it with `sheaf connections add` or to {CONNECTIONS_VARIABLE} on every node, or create this namespace and \
+                 add it to the connection's `namespaces` (available: {available})"
             );
             DataError::not_allowed(&format!("connection `{name}`"), "not configured for this namespace", &remedy)
         })
+    }
+
+    /// Like [`Self::connection`], with the current secrets in place of its references.
+    pub async fn resolve_connection(&self, name: &str) -> Result<ConnectionConfig, DataError> {
+        let connection = self.connection(name)?;
+        if !connection.is_stored {
+            return Ok(connection.clone());
+        }
+        connection.resolve_secrets(&self.secrets).await.map_err(|reason| DataError::input(format!("connection `{name}`"), reason))
+    }
+
+    /// Returns a handle with these connections of the cluster. One of this process hides any that has its name.
+    #[must_use]
+    pub fn with_stored_connections(&self, stored: Vec<ConnectionConfig>) -> Self {
+        let mut connections: Vec<_> = self.connections.iter().filter(|connection| !connection.is_stored).cloned().collect();
+        for mut connection in stored {
+            connection.is_stored = true;
+            if connections.iter().all(|own| own.name != connection.name) {
+                connections.push(connection);
+            }
+        }
+        Self { connections: connections.into(), ..self.clone() }
+    }
+
+    /// Returns the connections of the cluster that this handle may use.
+    pub fn list_stored_connections(&self) -> Vec<ConnectionConfig> {
+        let allowed = self.list_allowed_connections();
+        self.connections.iter().filter(|connection| connection.is_stored && allowed.contains(&connection.name)).cloned().collect()
     }
 
     /// Returns the names of the connections that this handle may use.

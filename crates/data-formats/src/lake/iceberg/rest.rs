@@ -39,7 +39,7 @@ pub(super) async fn load_table(
     name: &str,
     job_path: &str,
 ) -> Result<TableMetadata, DataError> {
-    let config = stores.connection(connection)?;
+    let config = &stores.resolve_connection(connection).await?;
     let Some((namespace, table)) = name.rsplit_once('.').filter(|_| !name.split('.').any(str::is_empty)) else {
         let error = JobError::at(job_path, format!("`{name}` is not the name of a table in an Iceberg catalog"));
         return Err(error.hint("write NAMESPACE.TABLE").into());
@@ -59,7 +59,7 @@ pub async fn list_catalog_tables(
     connection: &str,
     namespace: &str,
 ) -> Result<BTreeSet<String>, DataError> {
-    let config = stores.connection(connection)?;
+    let config = &stores.resolve_connection(connection).await?;
     let fail = |reason: &str| DataError::input(format!("{connection}.{namespace}"), reason);
     let mut names = BTreeSet::new();
     let mut requested = BTreeSet::new();

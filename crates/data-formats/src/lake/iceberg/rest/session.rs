@@ -97,7 +97,8 @@ pub(super) async fn get_in_namespace(
 ) -> Result<Option<Bytes>, DataError> {
     let levels: Vec<String> = namespace.split('.').map(encode_component).collect();
     let locate = |session: &CatalogSession| format!("namespaces/{}/{resource}", levels.join(&session.separator));
-    let key = ContentKey::for_description(&format!("Iceberg catalog {}", config.name));
+    // A changed address or secret starts a new session.
+    let key = ContentKey::for_description(&format!("Iceberg catalog {}", serde_json::json!(config)));
     let cached = stores.summary_cache().get(key).and_then(|session| session.downcast::<CatalogSession>().ok());
     if let Some(session) = cached {
         let reply = session.get(config, &locate(&session)).await;
