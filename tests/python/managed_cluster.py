@@ -1,5 +1,6 @@
 """A base class for tests of `sheaf cluster up`, whose commands see none of the user's configuration or credentials."""
 
+import contextlib
 import json
 import os
 import subprocess
@@ -57,6 +58,17 @@ class ManagedClusterCase(unittest.TestCase):
             logs = "".join(f"\n{log}:\n{log.read_text()[-1500:]}" for log in self.folder.rglob("*.log"))
             self.fail(f"{command} exited with {done.returncode}: {done.stderr}{logs}")
         return done
+
+    @contextlib.contextmanager
+    def as_second_operator(self):
+        """Runs commands with another home directory, as on another machine."""
+        first = self.environment
+        (self.folder / "second").mkdir(exist_ok=True)
+        self.environment = first | {"HOME": str(self.folder / "second")}
+        try:
+            yield
+        finally:
+            self.environment = first
 
     def start_server(self, *command):
         with (self.folder / f"{Path(command[0]).name}.log").open("w") as log:

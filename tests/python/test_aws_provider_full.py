@@ -101,6 +101,32 @@ class AwsProvider(AwsCase):
         self.assertIn("DeleteVolume", self.interrupt_each_step("cluster down --yes"))
         self.assertEqual(self.count_resources(), before)
 
+    def test_a_second_operator_changes_and_removes_the_cluster(self):
+        before = self.count_resources()
+        self.file["coordinators"]["count"] = 1
+        self.file["workers"]["environment"] = {"PASSWORD": "hunter2"}
+        self.enterContext(repeating(self.aws.update_hosts))
+        self.up(self.file, "--no-trial")
+        created = self.count_resources()
+        with self.as_second_operator():
+            self.assertIn("changes to the settings: none", self.up(self.file, "--no-trial").stdout)
+            self.file["workers"]["max"] = 3
+            self.assertIn("workers.max: 2 -> 3", self.up(self.file, "--no-trial").stdout)
+        second_home = self.folder / "second/.config/sheaf/clusters/default"
+        self.assertEqual((second_home / "pki/ca.key").read_text(), (self.home / "pki/ca.key").read_text())
+        self.assertEqual(self.count_resources(), created)
+        for item in self.s3.list_objects_v2(Bucket="lake", Prefix="sheaf/backups/_clusters/")["Contents"]:
+            self.assertNotRegex(self.s3.get_object(Bucket="lake", Key=item["Key"])["Body"].read(), b"hunter2|PRIVATE")
+
+        self.file["workers"]["max"] = 4
+        self.assertIn("cannot roll back", self.up(self.file, "--no-trial").stderr)
+        # An operator who has never run `up` has no record.
+        (second_home / "cluster.json").unlink()
+        with self.as_second_operator():
+            self.sheaf("cluster down cluster.yaml --yes")
+        self.assertEqual(self.count_resources(), before)
+        self.assertIn("lost their state", self.up(self.file, codes=(2,)).stderr)
+
     def test_routes_are_checked(self):
         vpc = self.ec2.describe_vpcs()["Vpcs"][0]["VpcId"]
         subnet = self.ec2.create_subnet(VpcId=vpc, CidrBlock="172.31.200.0/24", AvailabilityZone="us-east-1a")

@@ -2,6 +2,7 @@
 
 import copy
 import json
+import os
 import re
 import signal
 import socket
@@ -49,6 +50,21 @@ class KubernetesChanges(KubernetesCase):
     def check_state_and_remove(self):
         self.assertIn("ada", self.sheaf("roles list").stdout)
         self.down()
+        self.assertEqual(self.list_objects(), self.before)
+
+    def test_a_second_operator_takes_over_from_a_killed_one(self):
+        file = self.build_file(count=1)
+        self.up(file, "--no-trial")
+        self.add_user()
+        coordinators = self.identify_coordinators()
+        self.interrupt_up(file, "the cluster's ID", "--no-trial")
+        # Both operators forward the same local port.
+        os.killpg(int((self.home / "port-forward-0.pid").read_text()), signal.SIGTERM)
+        with self.as_second_operator():
+            self.assertIn("has the cluster's lease", self.up(file, "--no-trial").stderr)
+            self.assertEqual(self.identify_coordinators(), coordinators)
+            self.assertIn("ada", self.sheaf("roles list").stdout)
+            self.sheaf("cluster down --yes")
         self.assertEqual(self.list_objects(), self.before)
 
     def test_each_kind_of_setting_changes_in_place(self):

@@ -7,13 +7,14 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
-use sheaf_cluster_providers::{ClusterFile, ClusterHome, ManagedCluster, RolloutError, UpOptions};
+use sheaf_cluster_providers::{ClusterFile, ClusterHome, ClusterLease, LeasePurpose, ManagedCluster, RolloutError, UpOptions};
+use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::{ExecutionError, ExitReason};
 
 use self::probe::OperatorProbe;
 use self::unfinished_jobs::{UnfinishedJobs, end_stored_jobs};
-use super::print;
-use crate::cli::{CliArgs, CliCommand, DownArgs, UpArgs};
+use super::{print, setup};
+use crate::cli::{CliArgs, CliCommand, DownArgs, StoreArgs, UpArgs};
 use crate::connect::env_var;
 use crate::context::{self, ClusterContext};
 use crate::error::CommandError;
@@ -30,8 +31,36 @@ pub async fn up(args: UpArgs) -> Result<ExitReason, CommandError> {
         )));
     }
     let _lock = if args.dry_run { None } else { Some(home.lock()?) };
-    let mut cluster = ManagedCluster::from_file(&home, file)?;
+    let cluster = ManagedCluster::from_file(&home, file)?;
     check_flags(&cluster)?;
+    let lease = if args.dry_run { ClusterLease::default() } else { acquire_lease(&cluster, LeasePurpose::Up).await? };
+    lease.hold(Box::pin(apply_file(cluster, &home, &lease, &args))).await?;
+    if args.dry_run {
+        return Ok(ExitReason::Success);
+    }
+
+    let link = home.restart_ui().await?;
+    print(&format!("cluster `{name}` is up, and is the current context\nweb UI: {link}"))
+}
+
+fn open_remote_store(store: &str) -> Result<JsonStore, String> {
+    let registry = setup::open_registry(&StoreArgs { store: Some(store.to_owned()) }).map_err(|error| error.message)?;
+    Ok(registry.json_store().clone())
+}
+
+async fn acquire_lease(cluster: &ManagedCluster, purpose: LeasePurpose) -> Result<ClusterLease, CommandError> {
+    Ok(Box::pin(cluster.acquire_lease(purpose, open_remote_store, print_progress)).await?)
+}
+
+/// Prints the plan and, unless this is a dry run, carries it out.
+async fn apply_file(
+    mut cluster: ManagedCluster,
+    home: &ClusterHome,
+    lease: &ClusterLease,
+    args: &UpArgs,
+) -> Result<(), CommandError> {
+    let name = &home.name;
+    Box::pin(cluster.synchronize(lease, args.restore.is_some(), print_progress)).await?;
     print_resources(&cluster, name)?;
     print(&cluster.describe_upkeep())?;
     print(&match cluster.highest_hourly_cost() {
@@ -46,20 +75,25 @@ pub async fn up(args: UpArgs) -> Result<ExitReason, CommandError> {
     Box::pin(cluster.read_external_settings(args.dry_run, print_progress)).await?;
     print_changes(&cluster, name, args.restore.as_deref())?;
     if args.dry_run {
-        return Ok(ExitReason::Success);
+        print("a dry run knows only what this machine has applied; `up` also finds another operator's cluster and changes")?;
+        return Ok(());
     }
 
     let restore = args.restore.as_deref().map(|id| if id.is_empty() { cluster.id() } else { id });
-    let options =
-        UpOptions { path: &args.file, restore, runs_trial: !args.no_trial, timeout: args.timeout, progress: print_progress };
-    let probe = OperatorProbe { home: &home, trial_timeout: args.timeout };
+    let options = UpOptions {
+        path: &args.file,
+        restore,
+        lease,
+        runs_trial: !args.no_trial,
+        timeout: args.timeout,
+        progress: print_progress,
+    };
+    let probe = OperatorProbe { home, trial_timeout: args.timeout };
     Box::pin(cluster.reconcile(&probe, options)).await.map_err(|error| match error {
         RolloutError::Provider(error) => CommandError::from(error),
         RolloutError::Unreachable(message) => CommandError::new(ExitReason::Unreachable, message),
         RolloutError::Trial(_) => CommandError::new(ExitReason::Failed, error.to_string()),
-    })?;
-    let link = home.restart_ui().await?;
-    print(&format!("cluster `{name}` is up, and is the current context\nweb UI: {link}"))
+    })
 }
 
 /// Parses the file's flags as a coordinator and a worker will.
@@ -101,6 +135,9 @@ pub async fn down(args: DownArgs) -> Result<ExitReason, CommandError> {
     // A name has neither dots nor slashes.
     let file_path = args.cluster.as_deref().filter(|argument| argument.contains(['.', '/'])).map(Path::new);
     let file = file_path.map(ClusterFile::read).transpose()?;
+    if let Some((path, file)) = file_path.zip(file.as_ref()) {
+        Box::pin(import_cluster(path, file)).await?;
+    }
     let home = select_cluster(file.as_ref().map(ClusterFile::name).or(args.cluster.as_deref()))?;
     let name = &home.name;
     let _lock = home.lock()?;
@@ -122,12 +159,18 @@ pub async fn down(args: DownArgs) -> Result<ExitReason, CommandError> {
         confirm_removal()?;
     }
 
-    let was_idle = match jobs {
-        Some(jobs) => jobs.cancel().await,
-        None => false,
+    // The lease is taken after the confirmation, so that an open prompt holds up nobody.
+    let lease = acquire_lease(&cluster, LeasePurpose::Down).await?;
+    let remove = async {
+        let was_idle = match jobs {
+            Some(jobs) => jobs.cancel().await,
+            None => false,
+        };
+        let destroyed = cluster.destroy(&lease, print_progress).await;
+        destroyed.inspect_err(|_| print_progress("note: resources may remain; repeat this command"))?;
+        end_stored_jobs(&cluster, was_idle).await
     };
-    cluster.destroy(print_progress).await.inspect_err(|_| print_progress("note: resources may remain; repeat this command"))?;
-    end_stored_jobs(&cluster, was_idle).await?;
+    lease.hold(Box::pin(remove)).await?;
 
     let mut contexts = context::read(&path)?;
     if contexts.contexts.get(name).is_some_and(|saved| is_own_context(saved, &home)) {
@@ -140,6 +183,18 @@ pub async fn down(args: DownArgs) -> Result<ExitReason, CommandError> {
         cluster.id()
     ))?;
     print(&format!("removed cluster `{name}`; the store {} remains", cluster.store()))
+}
+
+/// Saves the record of the cluster that another operator has created from a file, unless this machine has one of that name.
+async fn import_cluster(path: &Path, file: &ClusterFile) -> Result<(), CommandError> {
+    let home = ClusterHome::new(&find_config_directory()?, file);
+    let _lock = home.lock()?;
+    if ManagedCluster::open(&home)?.is_some() {
+        return Ok(());
+    }
+    let mut cluster = ManagedCluster::from_file(&home, file.clone())?;
+    let lease = acquire_lease(&cluster, LeasePurpose::Down).await?;
+    Ok(lease.hold(Box::pin(cluster.import_record(&lease, path))).await?)
 }
 
 /// Fails if `up` without an argument would mean another cluster here, so that `down` never undoes an `up` that was refused.
@@ -157,9 +212,10 @@ fn select_cluster(name: Option<&str>) -> Result<ClusterHome, CommandError> {
     let mut homes = ClusterHome::list(&find_config_directory()?)?;
     let known = Vec::from_iter(homes.iter().map(|home| home.name.as_str())).join(", ");
     match name {
-        _ if homes.is_empty() => {
-            Err(CommandError::new(ExitReason::NotFound, "you have no cluster from `sheaf cluster up` on this machine"))
-        }
+        _ if homes.is_empty() => Err(CommandError::new(
+            ExitReason::NotFound,
+            "you have no cluster from `sheaf cluster up` on this machine; for another operator's, pass its file",
+        )),
         Some(name) => homes.into_iter().find(|home| home.name == name).ok_or_else(|| {
             CommandError::new(ExitReason::NotFound, format!("cluster `{name}` not found; your clusters are: {known}"))
         }),

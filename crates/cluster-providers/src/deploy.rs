@@ -3,6 +3,7 @@
 //! The cluster's ID is saved before anything is created, and every resource carries it from its creation. Both commands
 //! ask the provider what exists instead of keeping a list, so either can be repeated after an interruption.
 
+mod adoption;
 mod aws;
 mod changes;
 mod deployer;
@@ -10,9 +11,12 @@ mod external;
 mod home;
 mod host;
 mod kubernetes;
+mod lease;
+mod ledger;
 mod plan;
 mod programs;
 mod rollout;
+mod shared_record;
 mod update;
 
 use std::net::Ipv4Addr;
@@ -20,10 +24,13 @@ use std::path::Path;
 
 use crate::error::{ProviderError, ensure};
 use crate::file::{ClusterFile, ProviderKind};
+pub use adoption::LeasePurpose;
 use deployer::{ClusterDeployer, ProgressCallback};
 use external::ExternalSettings;
 pub use home::ClusterHome;
 use home::{AppliedRevision, ClusterRecord};
+pub use lease::ClusterLease;
+pub use ledger::StoreOpener;
 use plan::{ClusterPlan, resolve_links};
 pub use rollout::{ClusterProbe, GroupHealth, RolloutError};
 pub use update::UpOptions;
@@ -52,12 +59,15 @@ impl ManagedCluster {
     }
 
     /// Plans a new cluster, or an update of the one in `home`. It changes nothing and makes no request.
-    pub fn from_file(home: &ClusterHome, mut file: ClusterFile) -> Result<Self, ProviderError> {
+    pub fn from_file(home: &ClusterHome, file: ClusterFile) -> Result<Self, ProviderError> {
         ensure(
             file.id.is_none() && file.join.is_none(),
             "`sheaf cluster up` chooses `id` and `join`; remove them from the file",
         )?;
-        let record = home.read_record()?;
+        Self::plan_update(home, file, home.read_record()?)
+    }
+
+    fn plan_update(home: &ClusterHome, mut file: ClusterFile, record: Option<ClusterRecord>) -> Result<Self, ProviderError> {
         file.id = match &record {
             Some(record) => {
                 check_update(&record.file, &file)?;
@@ -186,6 +196,11 @@ impl ManagedCluster {
         self.record.as_ref()?.rollout.as_ref()?.applied.as_ref()
     }
 
+    /// Returns whether another operator has applied settings that this machine does not have.
+    fn has_unknown_settings(&self) -> bool {
+        self.applied().is_some_and(|applied| applied.unknown_settings.is_some())
+    }
+
     /// Adds the credentials and connections from outside the file to the plan. A dry run does not contact the provider.
     pub async fn read_external_settings(&mut self, is_dry_run: bool, progress: ProgressCallback) -> Result<(), ProviderError> {
         let is_on_host = matches!(self.plan.file.provider, ProviderKind::Local | ProviderKind::Command);
@@ -219,6 +234,9 @@ impl ManagedCluster {
 
     /// Returns one line for each setting that differs from the last ones that worked, or `None` for a new cluster.
     pub fn list_changes(&self) -> Result<Option<Vec<String>>, ProviderError> {
+        if self.has_unknown_settings() {
+            return Ok(Some(vec!["unknown, because another operator has applied a different file".to_owned()]));
+        }
         let old = self.record.as_ref().and_then(|record| match &record.rollout {
             Some(rollout) => rollout.applied.as_ref().map(|applied| &applied.file),
             None => Some(&record.file),
@@ -241,13 +259,15 @@ impl ManagedCluster {
     }
 
     /// Removes everything that carries the cluster's ID, except for its directory on this machine.
-    pub async fn destroy(&self, progress: ProgressCallback) -> Result<(), ProviderError> {
+    pub async fn destroy(&self, lease: &ClusterLease, progress: ProgressCallback) -> Result<(), ProviderError> {
         self.check_scope().await?;
         let processes = self.plan.home.processes();
         for name in processes.list()? {
             processes.stop(&name).await?;
         }
-        self.deployer.destroy(&self.plan, progress).await
+        self.deployer.destroy(&self.plan, progress).await?;
+        lease.forget(&self.plan.id).await;
+        Ok(())
     }
 
     /// Returns the scope of the current credentials. In another one, `down` would find nothing and report success.

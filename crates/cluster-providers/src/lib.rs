@@ -17,7 +17,9 @@ mod provider;
 mod registry;
 mod revision;
 
-pub use deploy::{ClusterHome, ClusterProbe, GroupHealth, ManagedCluster, RolloutError, UpOptions};
+pub use deploy::{
+    ClusterHome, ClusterLease, ClusterProbe, GroupHealth, LeasePurpose, ManagedCluster, RolloutError, StoreOpener, UpOptions,
+};
 pub use error::ProviderError;
 pub use file::{ClusterFile, ProviderKind, WorkerPool};
 pub use provider::{LaunchedMachine, MachineDiagnosis, WorkerLaunch, WorkerProvider};

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use sheaf_cluster_runtime::pki::{CA_CERTIFICATE, CA_KEY};
 
 use super::deployer::{ClusterDeployer, CoordinatorStatus, ProgressCallback};
+use super::home::AuthorityFiles;
 use super::plan::ClusterPlan;
 use crate::aws::api::{AwsClient, AwsRequest, open_bucket, split_s3_url};
 use crate::aws::instances::{LIVE_STATES, TRANSITION_PERIOD, describe_instances, list_instances, terminate_instances};
@@ -190,6 +191,21 @@ impl ClusterDeployer for AwsDeployer {
                 Err(error) => return Err(error),
             };
         Ok(vec![(format!("the parameter {name}"), version)])
+    }
+
+    async fn read_authority(&self, plan: &ClusterPlan) -> Result<Option<AuthorityFiles>, ProviderError> {
+        let (client, _) = connect(plan)?;
+        let input = json!({"Name": authority_parameter(plan), "WithDecryption": true});
+        let text = client.call_after_change(&AwsRequest::ssm("GetParameter", &input), &["ParameterNotFound"]).await?;
+        if text.is_empty() {
+            return Ok(None);
+        }
+
+        // The key follows the certificate.
+        let response: Value = serde_json::from_str(&text)?;
+        let value = response["Parameter"]["Value"].as_str().unwrap_or_default();
+        let (certificate, key) = value.split_at(value.rfind("-----BEGIN").unwrap_or(0));
+        Ok(Some(AuthorityFiles { certificate: certificate.to_owned(), key: key.to_owned() }))
     }
 
     async fn check_access(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError> {

@@ -6,6 +6,7 @@
 
 use async_trait::async_trait;
 
+use super::home::AuthorityFiles;
 use super::plan::ClusterPlan;
 use crate::error::ProviderError;
 
@@ -36,6 +37,11 @@ pub(super) trait ClusterDeployer: Sync {
     /// Returns the name and the version of each file, parameter or Secret from which the machines read credentials, or
     /// the reason why the version is unknown. That of a missing one is empty.
     async fn read_versions(&self, plan: &ClusterPlan) -> Result<Vec<(String, Result<String, String>)>, ProviderError>;
+
+    /// Returns the certificate authority that `prepare` has put into the provider's secret store, if there is one.
+    async fn read_authority(&self, _plan: &ClusterPlan) -> Result<Option<AuthorityFiles>, ProviderError> {
+        Ok(None)
+    }
 
     /// Checks all that can be checked without creating anything, including the settings that `destroy` depends on.
     async fn check_access(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError>;

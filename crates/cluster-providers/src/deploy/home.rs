@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use sheaf_cluster_runtime::auth::PeerRole;
-use sheaf_cluster_runtime::pki::{CA_CERTIFICATE, CertificateAuthority, CertificateSpec, write_atomically};
+use sheaf_cluster_runtime::pki::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, write_atomically};
 use sheaf_cluster_runtime::tls::TlsFiles;
 use sheaf_errors::record_format;
 use tokio::process::Command;
@@ -19,6 +20,9 @@ use crate::file::ClusterFile;
 use crate::process::{ProcessTable, background_command, current_program};
 
 const RECORD_FILE: &str = "cluster.json";
+/// The record of what `up` has added to resources on AWS.
+pub(super) const ADDITIONS_FILE: &str = "aws.json";
+const OPERATOR_FILE: &str = "operator";
 const LOG_TAIL_LINES: usize = 10;
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
@@ -58,6 +62,24 @@ pub(super) struct AppliedRevision {
     /// It is absent if Sheaf 0.5 or earlier last ran `up`.
     #[serde(default)]
     pub(super) external: Option<ExternalSettings>,
+    /// The hash of the settings if only another operator has them. `file` is then a stand-in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unknown_settings: Option<String>,
+}
+
+/// The identity of one directory on one machine, from which `up` and `down` run.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Operator {
+    /// The host name and the directory, which tell a copy of the directory from its original.
+    pub(super) place: String,
+    /// A random ID, which tells apart machines with the same name.
+    id: String,
+}
+
+/// A certificate authority in PEM format. It has no `Debug`, because the key is secret.
+pub(super) struct AuthorityFiles {
+    pub(super) certificate: String,
+    pub(super) key: String,
 }
 
 /// The directory `clusters/NAME` in the user's configuration directory.
@@ -135,6 +157,62 @@ impl ClusterHome {
     pub(super) fn write_record(&self, record: &ClusterRecord) -> Result<(), ProviderError> {
         let text = record_format::encode_pretty(record).map_err(|error| ProviderError::Invalid(error.message))?;
         Ok(write_atomically(&self.directory.join(RECORD_FILE), 0o600, &text)?)
+    }
+
+    fn read_optional_file(&self, name: &str) -> Result<Option<String>, ProviderError> {
+        let path = self.directory.join(name);
+        match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            result => result.map(Some).map_err(file_error("read", &path)),
+        }
+    }
+
+    pub(super) fn read_additions(&self) -> Result<Option<String>, ProviderError> {
+        self.read_optional_file(ADDITIONS_FILE)
+    }
+
+    /// Replaces the record of additions, if there is a new one.
+    pub(super) fn write_additions(&self, text: Option<&str>) -> Result<(), ProviderError> {
+        let Some(text) = text else { return Ok(()) };
+        Ok(write_atomically(&self.directory.join(ADDITIONS_FILE), 0o600, text)?)
+    }
+
+    /// Returns the identity of this directory, which the first call creates.
+    pub(super) fn identify_operator(&self) -> Result<Operator, ProviderError> {
+        let id = match self.read_optional_file(OPERATOR_FILE)? {
+            Some(id) => id,
+            None => {
+                let id = ulid::Ulid::new().to_string();
+                write_atomically(&self.directory.join(OPERATOR_FILE), 0o600, &id)?;
+                id
+            }
+        };
+        // Only Linux has this file.
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "a machine".to_owned());
+        Ok(Operator { place: format!("{}:{}", host.trim(), self.directory.display()), id })
+    }
+
+    /// Returns a hash of the CA's certificate, if it can be read.
+    pub(super) fn identify_authority(&self) -> Option<String> {
+        let certificate = self.read_pki_file(CA_CERTIFICATE).ok()?;
+        Some(format!("{:x}", Sha256::digest(certificate.trim())))
+    }
+
+    /// Makes another operator's certificate authority this machine's. An earlier one is kept under another name.
+    pub(super) fn install_authority(&self, authority: &AuthorityFiles) -> Result<(), ProviderError> {
+        let pki = self.pki_directory();
+        let failed = file_error("create", &pki);
+        let staging = tempfile::tempdir_in(&self.directory).map_err(&failed)?;
+        let staged = staging.path().join("pki");
+        DirBuilder::new().mode(0o700).create(&staged).map_err(&failed)?;
+        write_atomically(&staged.join(CA_CERTIFICATE), 0o644, &authority.certificate)?;
+        write_atomically(&staged.join(CA_KEY), 0o600, &authority.key)?;
+        CertificateAuthority::open(&staged)?;
+
+        if pki.exists() {
+            std::fs::rename(&pki, self.directory.join(format!("pki-before-{}", ulid::Ulid::new()))).map_err(&failed)?;
+        }
+        std::fs::rename(staged, &pki).map_err(failed)
     }
 
     pub(super) fn pki_directory(&self) -> PathBuf {

@@ -3,7 +3,7 @@
 //! The operator's context reaches the coordinators through port forwarding. The update strategy is `OnDelete`: a rolling
 //! update would wait forever for the first corrected member of a group that has never formed, and cannot roll back.
 
-mod kubectl;
+pub(super) mod kubectl;
 mod objects;
 mod volumes;
 
@@ -11,11 +11,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use serde_json::json;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use sheaf_cluster_runtime::pki::{CA_CERTIFICATE, CA_KEY};
 
 use self::objects::REVISION_ANNOTATION;
 use super::deployer::{ClusterDeployer, CoordinatorStatus, ProgressCallback};
 use super::external::find_nested;
+use super::home::AuthorityFiles;
 use super::plan::ClusterPlan;
 use crate::error::{ProviderError, ensure};
 use crate::http::RetryTimer;
@@ -120,6 +124,20 @@ impl ClusterDeployer for KubernetesDeployer {
             versions.push((object, version));
         }
         Ok(versions)
+    }
+
+    async fn read_authority(&self, plan: &ClusterPlan) -> Result<Option<AuthorityFiles>, ProviderError> {
+        let text = kubectl::run(plan, &["get", "secret", plan.id.as_str(), "--ignore-not-found", "--output=json"], "").await?;
+        if text.is_empty() {
+            return Ok(None);
+        }
+        let secret: Value = serde_json::from_str(&text)?;
+        let decode = |name: &str| {
+            let bytes = secret["data"][name].as_str().and_then(|encoded| STANDARD.decode(encoded).ok());
+            let file = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+            file.ok_or_else(|| ProviderError::Invalid(format!("the Secret {} has no valid {name}", plan.id)))
+        };
+        Ok(Some(AuthorityFiles { certificate: decode(CA_CERTIFICATE)?, key: decode(CA_KEY)? }))
     }
 
     async fn check_access(&self, plan: &ClusterPlan, progress: ProgressCallback) -> Result<(), ProviderError> {

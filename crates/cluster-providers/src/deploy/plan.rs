@@ -59,7 +59,7 @@ impl ClusterPlan {
 
     pub(super) fn to_applied(&self, needs_trial: bool) -> AppliedRevision {
         let Self { file, program, managed_arguments, external, .. } = self.clone();
-        AppliedRevision { file, program, managed_arguments, needs_trial, external: Some(external) }
+        AppliedRevision { file, program, managed_arguments, needs_trial, external: Some(external), unknown_settings: None }
     }
 
     pub(super) fn has_coordinator_flag(&self, flag: &str) -> bool {

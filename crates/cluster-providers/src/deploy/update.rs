@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::deployer::ProgressCallback;
 use super::external::ExternalSettings;
 use super::home::{AppliedRevision, ClusterRecord, RolloutRecord};
+use super::lease::ClusterLease;
 use super::plan::ClusterPlan;
 use super::rollout::{ClusterProbe, Rollout, RolloutError, RolloutScope};
 use super::{ManagedCluster, identify_source};
@@ -23,6 +24,8 @@ pub struct UpOptions<'a> {
     pub path: &'a Path,
     /// The ID of the cluster whose latest backup is restored.
     pub restore: Option<&'a str>,
+    /// The lease that the caller holds.
+    pub lease: &'a ClusterLease,
     /// Whether a new revision must pass the trial job.
     pub runs_trial: bool,
     /// The time for each coordinator to start working.
@@ -34,7 +37,7 @@ pub struct UpOptions<'a> {
 impl ManagedCluster {
     /// Makes the cluster match its file and its program, or else returns it to the last revision that worked.
     pub async fn reconcile(&self, probe: &impl ClusterProbe, options: UpOptions<'_>) -> Result<(), RolloutError> {
-        let UpOptions { path, restore, runs_trial, timeout, progress } = options;
+        let UpOptions { path, restore, lease, runs_trial, timeout, progress } = options;
         let rollout = Rollout { deployer: self.deployer, probe, progress, timeout };
         let scope = self.check_scope().await?;
         if let Some(source) = restore {
@@ -74,12 +77,15 @@ impl ManagedCluster {
         save(&plan, applied.clone())?;
         progress(&format!("the cluster's ID is {}", plan.id));
         plan.home.ensure_certificates()?;
+        // Other operators must know the ID before any resource has it.
+        lease.publish(&plan.id).await?;
         let is_restoring = match restore {
             Some(source) => plan_restore(&rollout, &mut plan, source, previous.as_ref()).await?,
             None => false,
         };
         if is_restoring {
             save(&plan, applied.clone())?;
+            lease.publish(&plan.id).await?;
         }
 
         if plan.external.has_unknown_values() {
@@ -91,6 +97,8 @@ impl ManagedCluster {
         }
 
         let revision = plan.revision()?;
+        // Without the other operator's file, there is nothing to compare with or to return to.
+        let previous = previous.filter(|_| !self.has_unknown_settings());
         let is_changed = previous.as_ref().map(ClusterPlan::revision).transpose()?.as_ref() != Some(&revision);
         let fallback =
             previous.filter(|previous| !is_restoring && !timeout.is_zero() && (is_changed || previous.file != plan.file));

@@ -3,16 +3,13 @@
 //! When a tag, a policy or a rule leaves the cluster file, `up` removes it, but nothing that someone else has added.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster_runtime::pki::write_atomically;
 use sheaf_errors::record_format;
 
+use crate::deploy::home::ADDITIONS_FILE;
 use crate::deploy::plan::ClusterPlan;
-use crate::error::{ProviderError, file_error};
-
-const RECORD_FILE: &str = "aws.json";
+use crate::error::ProviderError;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -42,15 +39,15 @@ fn list_wanted(plan: &ClusterPlan) -> BTreeSet<ResourceAddition> {
 fn write_record(plan: &ClusterPlan, additions: BTreeSet<ResourceAddition>) -> Result<(), ProviderError> {
     let text =
         record_format::encode_pretty(&AdditionRecord { additions }).map_err(|error| ProviderError::Invalid(error.message))?;
-    Ok(write_atomically(&plan.home.directory.join(RECORD_FILE), 0o600, &text)?)
+    plan.home.write_additions(Some(&text))
 }
 
 /// Records the plan's additions before they are made, and returns the earlier ones that it no longer has.
 pub(super) fn record_additions(plan: &ClusterPlan) -> Result<Vec<ResourceAddition>, ProviderError> {
-    let path = plan.home.directory.join(RECORD_FILE);
-    let record: AdditionRecord = match std::fs::read(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => AdditionRecord::default(),
-        result => record_format::decode(&path.to_string_lossy(), &result.map_err(file_error("read", &path))?)
+    let path = plan.home.directory.join(ADDITIONS_FILE);
+    let record: AdditionRecord = match plan.home.read_additions()? {
+        None => AdditionRecord::default(),
+        Some(text) => record_format::decode(&path.to_string_lossy(), text.as_bytes())
             .map_err(|error| ProviderError::Invalid(error.message))?,
     };
     let wanted = list_wanted(plan);

@@ -33,7 +33,7 @@ pub(super) async fn try_run(plan: &ClusterPlan, arguments: &[&str], input: &str)
 }
 
 /// Runs `kubectl` with the given standard input, and returns its output.
-pub(super) async fn run(plan: &ClusterPlan, arguments: &[&str], input: &str) -> Result<String, ProviderError> {
+pub(in crate::deploy) async fn run(plan: &ClusterPlan, arguments: &[&str], input: &str) -> Result<String, ProviderError> {
     let output = try_run(plan, arguments, input).await?;
     if !output.status.success() {
         return Err(ProviderError::Transient(format!("`kubectl {}` failed: {}", arguments.join(" "), output.stderr)));
