@@ -139,6 +139,23 @@ class ClusterChanges(LocalClusterCase):
         wait_for(lambda: self.read_backup_metric("timestamp_seconds") > failed_at)
         self.assertEqual(self.read_backup_metric("failing"), 0)
 
+    def test_a_chosen_backup_is_restored(self):
+        self.coordinators["arguments"] = ["--backup-every=1s"]
+        cluster = re.search(r"ID is (\S+)", self.up(self.file, "--no-trial").stderr)[1]
+        backups = self.folder / ".sheaf/backups" / cluster
+        self.sheaf("roles grant grace viewer --namespace *")
+        chosen = wait_for(lambda: [path for path in backups.glob("*.backup") if b"grace" in path.read_bytes()])[0]
+        self.sheaf("roles grant linus viewer --namespace *")
+        flags = f"--no-trial --restore={cluster} --backup"
+        self.assertIn("the cluster is running", self.up(self.file, f"{flags} {chosen.stem}", codes=(2,)).stderr)
+        self.down()
+
+        self.assertIn("has no backup 999", self.up(self.file, f"{flags} 999", codes=(2,)).stderr)
+        self.up(self.file, f"{flags} {chosen.stem}")
+        roles = self.sheaf("roles list").stdout
+        self.assertEqual(("grace" in roles, "linus" in roles), (True, False))
+        self.down()
+
     def test_a_lost_state_is_restored_and_never_replaced_by_an_empty_one(self):
         self.coordinators["arguments"] = ["--backup-every=1s", "--admin=127.0.0.1:0", "--admin-file=admin"]
         cluster = re.search(r"ID is (\S+)", self.up(self.file).stderr)[1]

@@ -121,7 +121,9 @@ class ClusterChanges(LocalClusterCase):
             self.up(self.file, "--restore")
             self.check_state()
         self.assertEqual(len(self.find_processes("coordinator")), 1)
-        self.assertEqual(len(list(self.folder.glob(".sheaf/backups/*/*.backup"))), 10)
+        # If an hour ends during the test, its last backup remains too.
+        hours = [path.stat().st_mtime // 3600 for path in sorted(self.folder.glob(".sheaf/backups/*/*.backup"))]
+        self.assertEqual(len(hours), 10 + len(set(hours[:-10]) - set(hours[-10:])))
         self.down()
 
     def test_a_removed_cluster_is_restored_and_retention_keeps_its_model(self):
@@ -250,6 +252,6 @@ class ClusterChanges(LocalClusterCase):
         lose({1: servers[1]})
         start(1, restore)
         wait_for_group()
-        self.assertNotIn("restored the latest backup", (self.folder / "sheaf.log").read_text())
+        self.assertNotIn("restored a backup", (self.folder / "sheaf.log").read_text())
         self.sheaf("cluster members transfer 1")
         self.assertRegex(self.sheaf("roles list").stdout, r"(?s)grace.*linus")

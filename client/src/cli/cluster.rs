@@ -177,11 +177,11 @@ pub struct CoordinatorArgs {
     /// Backs up the coordinators' state to STORE/backups/NAME, and refuses to start a new cluster if that has backups
     #[arg(long, value_name = "NAME", value_parser = parse_backup_name)]
     pub backup_name: Option<String>,
-    /// Time between these backups, of which the last ten are kept
+    /// Time between these backups, of which the last ten are kept, and one for each of 24 hours and 30 days
     #[arg(long, default_value = "1m", value_parser = duration, value_name = "TIME", requires = "backup_name")]
     pub backup_every: Duration,
-    /// Continues from the latest backup, once; `sheaf cluster up --restore` gives all members the same value
-    #[arg(long, hide = true, value_name = "NAME@ULID")]
+    /// Continues from a backup, once; `sheaf cluster up --restore` gives all members the same value
+    #[arg(long, hide = true, value_name = "NAME@ULID[@NUMBER]")]
     pub restore: Option<GroupRestore>,
     /// Alert webhook.
     #[command(flatten)]

@@ -19,6 +19,9 @@ pub struct UpArgs {
     /// Continues from the latest backup in the store: that of this cluster, or of the removed cluster with this ID
     #[arg(long, value_name = "ID", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     pub restore: Option<String>,
+    /// Restores the backup with this number in STORE/backups/ID instead of the latest
+    #[arg(long, value_name = "NUMBER", requires = "restore")]
+    pub backup: Option<u64>,
     /// Skips the trial job, for which a new or changed cluster launches a worker
     #[arg(long)]
     pub no_trial: bool,

@@ -83,6 +83,7 @@ async fn apply_file(
     let options = UpOptions {
         path: &args.file,
         restore,
+        backup: args.backup,
         lease,
         runs_trial: !args.no_trial,
         timeout: args.timeout,

@@ -22,8 +22,10 @@ const RESTORE_FLAG: &str = "--restore=";
 pub struct UpOptions<'a> {
     /// The path of the cluster file.
     pub path: &'a Path,
-    /// The ID of the cluster whose latest backup is restored.
+    /// The ID of the cluster whose backup is restored.
     pub restore: Option<&'a str>,
+    /// The number of that backup, unless it is the latest.
+    pub backup: Option<u64>,
     /// The lease that the caller holds.
     pub lease: &'a ClusterLease,
     /// Whether a new revision must pass the trial job.
@@ -37,7 +39,7 @@ pub struct UpOptions<'a> {
 impl ManagedCluster {
     /// Makes the cluster match its file and its program, or else returns it to the last revision that worked.
     pub async fn reconcile(&self, probe: &impl ClusterProbe, options: UpOptions<'_>) -> Result<(), RolloutError> {
-        let UpOptions { path, restore, lease, runs_trial, timeout, progress } = options;
+        let UpOptions { path, restore, backup, lease, runs_trial, timeout, progress } = options;
         let rollout = Rollout { deployer: self.deployer, probe, progress, timeout };
         let scope = self.check_scope().await?;
         if let Some(source) = restore {
@@ -62,7 +64,7 @@ impl ManagedCluster {
                 self.check_state(&plan).await?;
             }
         } else if let Some(source) = restore {
-            plan.managed_arguments.extend(self.find_unfinished_restore(source));
+            plan.managed_arguments.extend(self.find_unfinished_restore(source, backup));
         }
 
         let save = |plan: &ClusterPlan, applied: Option<AppliedRevision>| {
@@ -80,7 +82,7 @@ impl ManagedCluster {
         // Other operators must know the ID before any resource has it.
         lease.publish(&plan.id).await?;
         let is_restoring = match restore {
-            Some(source) => plan_restore(&rollout, &mut plan, source, previous.as_ref()).await?,
+            Some(source) => plan_restore(&rollout, &mut plan, source, backup, previous.as_ref()).await?,
             None => false,
         };
         if is_restoring {
@@ -179,9 +181,10 @@ impl ManagedCluster {
 
     /// Returns the flag with which an earlier `up` began to create this cluster from `source`. The coordinators may have
     /// obeyed it and served users since, whose changes a new order would discard.
-    fn find_unfinished_restore(&self, source: &str) -> Option<String> {
+    fn find_unfinished_restore(&self, source: &str, backup: Option<u64>) -> Option<String> {
         let flag = self.record.as_ref()?.rollout.as_ref()?.restore_flag.clone()?;
-        (source != self.plan.id && flag.starts_with(&format!("{RESTORE_FLAG}{source}@"))).then_some(flag)
+        (source != self.plan.id && flag.starts_with(&format!("{RESTORE_FLAG}{source}@")) && parse_backup_number(&flag) == backup)
+            .then_some(flag)
     }
 
     /// Fails if another cluster from this machine still uses the store under the ID `source`.
@@ -218,16 +221,25 @@ impl ManagedCluster {
     }
 }
 
+/// Returns the number in a flag of the form `--restore=NAME@ULID@NUMBER`.
+fn parse_backup_number(flag: &str) -> Option<u64> {
+    flag.split('@').nth(2)?.parse().ok()
+}
+
 /// Adds the order to restore a backup of the cluster `source` to a plan. Returns false if the cluster has its state.
 async fn plan_restore(
     rollout: &Rollout<'_, impl ClusterProbe>,
     plan: &mut ClusterPlan,
     source: &str,
+    backup: Option<u64>,
     previous: Option<&ClusterPlan>,
 ) -> Result<bool, ProviderError> {
     ensure(is_identifier(source, 40), format!("`{source}` is not a cluster ID; see the directories in {}/backups", plan.store))?;
     let prefix = format!("{RESTORE_FLAG}{source}@");
-    let is_ordered = plan.managed_arguments.iter().any(|flag| flag.starts_with(&prefix));
+    let is_ordered = plan
+        .managed_arguments
+        .iter()
+        .any(|flag| flag.starts_with(&prefix) && (backup.is_none() || parse_backup_number(flag) == backup));
     if previous.is_none() && is_ordered {
         (rollout.progress)(&format!("continuing the restore of {source}"));
         return Ok(true);
@@ -236,7 +248,7 @@ async fn plan_restore(
         && resume_from_disks(rollout, previous).await?
     {
         ensure(
-            source == plan.id || is_ordered,
+            (source == plan.id && backup.is_none()) || is_ordered,
             format!("the cluster is running; remove it with `sheaf cluster down {}` before you restore {source}", plan.home.name),
         )?;
         (rollout.progress)("note: the cluster is running with its state, so nothing is restored");
@@ -251,12 +263,14 @@ async fn plan_restore(
             plan.home.name
         ),
     )?;
+    let chosen = backup.map_or_else(|| "the latest backup".to_owned(), |number| format!("backup {number}"));
     (rollout.progress)(&format!(
-        "restoring the latest backup in {}/backups/{source}; later changes are lost, including revocations of tokens",
+        "restoring {chosen} in {}/backups/{source}; later changes are lost, including revocations of tokens",
         plan.store.trim_end_matches('/')
     ));
     plan.managed_arguments.retain(|flag| !flag.starts_with(RESTORE_FLAG));
-    plan.managed_arguments.push(format!("{prefix}{}", ulid::Ulid::new()));
+    let suffix = backup.map(|number| format!("@{number}")).unwrap_or_default();
+    plan.managed_arguments.push(format!("{prefix}{}{suffix}", ulid::Ulid::new()));
     Ok(true)
 }
 
