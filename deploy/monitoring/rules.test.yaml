@@ -384,6 +384,19 @@ tests:
             exp_annotations:
               summary: "Jobs are waiting for a store that does not answer"
               description: "`sheaf jobs list` names the store. The jobs continue when it answers."
+  - name: SheafTokensExpire
+    interval: 1m
+    input_series:
+      - {series: 'sheaf_api_tokens_expiring{namespace="a",instance="leader"}', values: 0x5 2x70}
+    alert_rule_test:
+      - {eval_time: 64m, alertname: SheafTokensExpire, exp_alerts: []}
+      - eval_time: 68m
+        alertname: SheafTokensExpire
+        exp_alerts:
+          - exp_labels: {namespace: a, severity: warning}
+            exp_annotations:
+              summary: "API tokens expire soon"
+              description: "`sheaf tokens list` names them. Create their replacements, and then revoke them."
   - name: SheafBackupsFail
     interval: 1m
     input_series:

@@ -139,6 +139,13 @@ groups:
         annotations:
           summary: "The coordinators' state is not being backed up"
           description: "A restore would lose the changes since the last backup. The leader's log has the error under the code record_not_saved."
+      - alert: SheafTokensExpire
+        expr: max by (namespace) (sheaf_api_tokens_expiring) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "API tokens expire soon"
+          description: "`sheaf tokens list` names them. Create their replacements, and then revoke them."
   - name: sheaf-models
     rules:
       - alert: SheafServeErrors

@@ -1,14 +1,14 @@
 //! Access control commands: `sheaf whoami`, `tokens`, `namespaces`, `roles`, `connections` and `audit`.
 
 use serde_json::{Map, Value, json};
-use sheaf_cluster_runtime::api_token::ApiToken;
+use sheaf_cluster_runtime::api_token::{ApiToken, expires_soon};
 use sheaf_cluster_runtime::connect::ClusterChannel;
 use sheaf_data_storage::connections::ConnectionConfig;
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_proto::v1::access_service_client::AccessServiceClient;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 
-use super::{print, print_json, print_result, setup};
+use super::{print, print_json, print_result, print_warning, setup};
 use crate::cli::{
     AuditArgs, ClusterRequestArgs, ConnectionsCommand, NamespacesCommand, OutputFormat, RolesCommand, TokensCommand,
 };
@@ -36,6 +36,7 @@ const AUDIT_COLUMNS: &[&str] = &["time", "user", "action", "namespace", "object"
 /// Runs `sheaf whoami`.
 pub async fn whoami(request: ClusterRequestArgs) -> Result<ExitReason, CommandError> {
     let identity = connect(&request).await?.who_am_i(v1::WhoAmIRequest {}).await?.into_inner();
+    identity.token.iter().for_each(warn_if_expiring);
     let roles: Map<String, Value> = identity.roles.into_iter().map(|grant| (grant.namespace, json!(grant.role))).collect();
     let result = json!({
         "user": identity.user,
@@ -53,6 +54,7 @@ pub async fn tokens(command: TokensCommand) -> Result<ExitReason, CommandError> 
         TokensCommand::Create { user, expires, request } => create_token(user, expires.as_millis() as u64, &request).await,
         TokensCommand::List(request) => {
             let tokens = connect(&request).await?.list_tokens(v1::ListTokensRequest {}).await?.into_inner().tokens;
+            tokens.iter().for_each(warn_if_expiring);
             let hint = "no tokens; create one with `sheaf tokens create`";
             print_list(&request, tokens.iter().map(token_json).collect(), TOKEN_COLUMNS, hint)
         }
@@ -236,6 +238,17 @@ fn print_list(request: &ClusterRequestArgs, objects: Vec<Value>, keys: &[&str], 
         true => hint.to_owned(),
         false => list_objects(&objects, keys, style),
     })
+}
+
+fn warn_if_expiring(token: &v1::TokenSummary) {
+    if token.revoked_ms.is_none() && expires_soon(token.created_ms, token.expires_ms, setup::now_ms()) {
+        print_warning(&format!(
+            "the API token {} of {} expires at {}; an administrator can replace it with `sheaf tokens create`",
+            token.id,
+            token.user,
+            format_time(token.expires_ms)
+        ));
+    }
 }
 
 fn token_json(token: &v1::TokenSummary) -> Value {

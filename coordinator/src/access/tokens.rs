@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sheaf_cluster_runtime::api_token::expires_soon;
 use sheaf_cluster_scheduler::id::Millis;
 use sheaf_errors::ExecutionError;
 use tonic::Status;
@@ -69,6 +70,11 @@ impl TokenRecord {
         };
         let id = self.id();
         Err(Status::unauthenticated(format!("the API token {id} {problem}; ask an administrator to run `sheaf tokens create`")))
+    }
+
+    /// Returns whether the token is valid at `time`, but should be replaced.
+    pub(crate) fn is_expiring(&self, time: Millis) -> bool {
+        self.revoked.is_none() && expires_soon(self.created.0, self.expires.0, time.0)
     }
 
     fn is_past_retention(&self, time: Millis) -> bool {
@@ -228,6 +234,16 @@ mod tests {
         assert!(record.check_valid(Millis(3000)).unwrap_err().message().contains("0f0f0f0f0f0f0f0f has expired"));
         assert!(!record.is_past_retention(Millis(RETENTION_DAYS * DAY_MS)));
         assert!(record.is_past_retention(Millis((RETENTION_DAYS + 1) * DAY_MS)));
+    }
+
+    #[test]
+    fn a_token_is_expiring_in_its_last_two_weeks_or_its_last_quarter() {
+        for (days, first_day) in [(90, 76), (8, 6)] {
+            let record = build_record(&registration(days * 86_400), Millis(0)).unwrap();
+            let times = [first_day * DAY_MS - 1, first_day * DAY_MS, days * DAY_MS - 1, days * DAY_MS];
+            assert_eq!(times.map(|time| record.is_expiring(Millis(time))), [false, true, true, false]);
+            assert!(!TokenRecord { revoked: Some(Millis(1)), ..record }.is_expiring(Millis(first_day * DAY_MS)));
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
+use crate::access::tokens::list_tokens;
 use crate::backups::stored_backups::BackupSchedule;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
@@ -86,11 +87,21 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
     let trigger_interval = TRIGGER_INTERVAL.min(poll_interval);
     tokio::select! {
         never = back_up => never,
+        never = run_periodically(context, poll_interval, DiagnosticCode::RecordUnreadable, "could not read the API tokens", || count_expiring_tokens(context)), if context.is_durable => never,
         never = run_periodically(context, trigger_interval, DiagnosticCode::TriggerBlocked, "could not evaluate triggers", || triggers.start_tasks(&trigger_tasks, trigger_interval)) => never,
         never = run_periodically(context, poll_interval, DiagnosticCode::RecordUnreadable, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
         never = run_periodically(context, poll_interval, DiagnosticCode::AlertNotDelivered, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
         never = run_periodically(context, GC_INTERVAL, DiagnosticCode::CleanupFailed, "garbage collection of the store failed", collect_garbage) => never,
     }
+}
+
+/// Updates the gauge that warns of API tokens before they expire.
+async fn count_expiring_tokens(context: &CoordinatorContext) -> Result<(), ExecutionError> {
+    let tokens = list_tokens(context).await?;
+    let time = now();
+    let count = tokens.iter().filter(|token| token.is_expiring(time)).count();
+    context.metrics.background().expiring_tokens.set(count as i64);
+    Ok(())
 }
 
 /// Collects the garbage in the shared store and in those of the created namespaces. A failure in one of them does not

@@ -13,6 +13,15 @@ const PREFIX: &str = "sheaf_pat_";
 /// The number of random bytes in a token.
 const RANDOM_BYTES: usize = 32;
 
+/// The longest time before its expiry for which a token causes warnings: 14 days.
+const EXPIRY_WARNING_MS: u64 = 14 * 86_400_000;
+
+/// Returns whether a token is in its last 14 days, or in the last quarter of its lifetime if that is shorter.
+pub fn expires_soon(created_ms: u64, expires_ms: u64, now_ms: u64) -> bool {
+    let period = EXPIRY_WARNING_MS.min(expires_ms.saturating_sub(created_ms) / 4);
+    (expires_ms - period..expires_ms).contains(&now_ms)
+}
+
 /// An API token: `sheaf_pat_` and 256 random bits in hex. `Debug` hides the value, so that it cannot reach a log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ApiToken(String);

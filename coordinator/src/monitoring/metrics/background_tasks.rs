@@ -9,6 +9,7 @@ pub struct BackgroundTaskMetrics {
     pub(crate) alerts: DynamicLabelFamily<CounterMetric, 1>,
     pub(crate) backup_failing: GaugeMetric,
     pub(crate) backup_timestamp: GaugeMetric,
+    pub(crate) expiring_tokens: GaugeMetric,
     pub(crate) monitoring: ModelMonitorGauges,
 }
 
@@ -20,6 +21,7 @@ impl BackgroundTaskMetrics {
             alerts: registry.dynamic_family("alerts", "Number of alert deliveries attempted to the webhook", ["outcome"]),
             backup_failing: registry.gauge("backup_failing", "1 if the last scheduled backup has failed"),
             backup_timestamp: registry.gauge("backup_timestamp_seconds", "Time at which the latest backup was last up to date"),
+            expiring_tokens: registry.gauge("api_tokens_expiring", "Number of valid API tokens that expire soon"),
             monitoring: ModelMonitorGauges::new(registry),
         }
     }
@@ -28,6 +30,7 @@ impl BackgroundTaskMetrics {
     pub(crate) fn clear(&self) {
         self.backup_failing.set(0);
         self.backup_timestamp.set(0);
+        self.expiring_tokens.set(0);
         self.monitoring.clear();
     }
 }
