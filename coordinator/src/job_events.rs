@@ -28,6 +28,9 @@ const MAX_RETAINED_LINES: usize = 4_000;
 /// The number of feeds retained for ended jobs. Older ones are rebuilt from the Raft log and the store.
 const MAX_ENDED_FEEDS: usize = 200;
 
+/// The number of events and lines in all of those feeds together. One long training has up to half as many.
+const MAX_ENDED_ENTRIES: usize = 50_000;
+
 /// The log level of steps that do not complete a tree or an epoch. These lines are sent only on request.
 pub const TRACE: &str = "trace";
 
@@ -168,8 +171,11 @@ impl JobFeed {
         })
     }
 
-    fn has_ended(&self) -> bool {
-        self.lock().ended
+    /// Returns the time of the last line and the number of retained events and lines, if the job has ended.
+    fn measure_if_ended(&self) -> Option<(u64, usize)> {
+        let state = self.lock();
+        let end_ms = state.lines.back().map_or(0, |last| last.line.time_ms);
+        state.ended.then_some((end_ms, state.events.len() + state.lines.len()))
     }
 }
 
@@ -329,6 +335,23 @@ fn format_significant_digits(value: f64) -> String {
     }
 }
 
+/// Retains the feeds of the jobs that ended last, as far as they fit both limits. The very last one always remains.
+fn evict_ended_feeds(feeds: &mut BTreeMap<JobId, Arc<JobFeed>>) {
+    let mut ended: Vec<((u64, usize), JobId)> =
+        feeds.iter().filter_map(|(job, feed)| Some((feed.measure_if_ended()?, job.clone()))).collect();
+    ended.sort_unstable();
+
+    let mut total_entries = 0;
+    for (newer_count, ((_, entries), job)) in ended.into_iter().rev().enumerate() {
+        total_entries += entries;
+        let is_excess = newer_count >= MAX_ENDED_FEEDS || (newer_count > 0 && total_entries > MAX_ENDED_ENTRIES);
+        // A feed that is in use may have lines that are not stored yet.
+        if is_excess && feeds.get(&job).is_some_and(|feed| Arc::strong_count(feed) == 1) {
+            feeds.remove(&job);
+        }
+    }
+}
+
 /// The feeds of all jobs. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct JobFeeds {
@@ -363,11 +386,7 @@ impl JobFeeds {
         if let Some(feed) = feeds.get(job) {
             return Arc::clone(feed);
         }
-        let ended_jobs: Vec<JobId> = feeds.iter().filter(|(_, feed)| feed.has_ended()).map(|(job, _)| job.clone()).collect();
-        // Job ids sort by creation time, so this evicts the oldest feeds.
-        for old in ended_jobs.iter().take(ended_jobs.len().saturating_sub(MAX_ENDED_FEEDS)) {
-            feeds.remove(old);
-        }
+        evict_ended_feeds(&mut feeds);
         let feed = Arc::new(JobFeed::new());
         feeds.insert(job.clone(), Arc::clone(&feed));
         feed
@@ -415,6 +434,22 @@ mod tests {
         assert_eq!(messages, ["phase started", "worker 1 lost", "step 1 done", "step 2 done: loss 0.5", "job succeeded"]);
         assert!(ended && lines.iter().all(|l| l.time_ms > 0));
         assert_eq!(lines[1].phase, "train");
+    }
+
+    #[test]
+    fn ended_feeds_are_limited_in_number_and_in_size() {
+        // Each step and the end leave an event and a line, so a long job has 2,000 entries.
+        for (job_count, step_count, retained) in [(200, 0, 200), (201, 0, 200), (25, 999, 25), (26, 999, 25)] {
+            let feeds = JobFeeds::default();
+            feeds.for_job(&JobId::from("running")).send(started("train"));
+            for job in 0..job_count {
+                let feed = feeds.for_job(&JobId(job.to_string()));
+                (0..step_count).for_each(|number| feed.send(step(number)));
+                feed.send(Event::Ended(v1::JobEnded::default()));
+            }
+            feeds.for_job(&JobId::from("next"));
+            assert_eq!(feeds.all_feeds().len(), retained + 2);
+        }
     }
 
     #[test]

@@ -56,6 +56,8 @@ pub(super) async fn complete_job(context: &CoordinatorContext, job: &JobId, end:
         }
         return;
     }
+    // This reference keeps the ended feed from being evicted before its lines are stored.
+    let _feed = context.feeds.for_job(job);
     context.feeds.record_job_end();
     context.metrics.job_ended(job, &end_event.state);
     info!(%job, state = end_event.state, "job ended");

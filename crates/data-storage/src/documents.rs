@@ -19,6 +19,9 @@ use crate::stores::StoreRegistry;
 
 /// Maximum number of documents in the in-memory cache.
 const MAX_CACHED_DOCUMENTS: usize = 512;
+/// Maximum total size of those documents. Each namespace has its own cache.
+const MAX_CACHE_BYTES: usize = 8 << 20;
+
 /// Documents that are larger than this are not cached.
 const MAX_CACHED_DOCUMENT_BYTES: usize = 256 << 10;
 
@@ -188,7 +191,8 @@ impl DocumentStore {
             return;
         }
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.len() >= MAX_CACHED_DOCUMENTS {
+        let cached_bytes: usize = cache.values().map(Bytes::len).sum();
+        if cache.len() >= MAX_CACHED_DOCUMENTS || cached_bytes + bytes.len() > MAX_CACHE_BYTES {
             cache.clear();
         }
         cache.insert(hash.to_owned(), bytes);
@@ -205,6 +209,19 @@ mod tests {
         let stores =
             StoreRegistry::new(StoreOptions { local_roots: vec![directory.to_owned()], ..StoreOptions::default() }).unwrap();
         DocumentStore::new(stores, directory.to_str().unwrap())
+    }
+
+    #[test]
+    fn the_cache_is_limited_in_bytes() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = documents(directory.path());
+        let document = Bytes::from(vec![0; MAX_CACHED_DOCUMENT_BYTES]);
+        for number in 0..MAX_CACHE_BYTES / MAX_CACHED_DOCUMENT_BYTES {
+            store.insert_into_cache(&number.to_string(), document.clone());
+        }
+        assert!(store.is_cached("0"));
+        store.insert_into_cache("last", document);
+        assert!(store.is_cached("last") && !store.is_cached("0"));
     }
 
     #[tokio::test]
