@@ -309,12 +309,14 @@ impl EventLoop {
             level: hello.level,
             name: hello.name,
             python: hello.python.clone(),
+            pool: hello.pool.clone(),
             address,
             joined_ms: now().0,
             ..Default::default()
         };
         info!(worker = worker.0, pid, threads, kernels = summary.level, "worker joined");
         self.feeds.timelines.record_join(worker.0, &summary.name);
+        let capabilities = (&summary).into();
         let (activity, peer_address) = (Default::default(), hello.peer_address);
         self.workers.insert(worker, WorkerEntry { instance, commands, summary, activity, peer_address, known_peers: None });
         let _ = reply.send(worker);
@@ -323,9 +325,9 @@ impl EventLoop {
             worker,
             WireCommand::Welcome(v1::Welcome { worker: worker.0, term: self.scheduler.term().0, heartbeat_ms }),
         );
-        self.dispatch(SchedulerEvent::WorkerJoined { worker, threads });
-        if let Some(python) = hello.python {
-            self.dispatch(SchedulerEvent::CapabilitiesAnnounced { worker, capabilities: python.into() });
+        self.dispatch(SchedulerEvent::WorkerJoinedPool { worker, threads, pool: hello.pool });
+        if hello.python.is_some() {
+            self.dispatch(SchedulerEvent::CapabilitiesAnnounced { worker, capabilities });
         }
     }
 

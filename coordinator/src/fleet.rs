@@ -6,13 +6,15 @@
 //! | `fleet/meter.rs` | usage accounts in the Raft log |
 //! | `fleet/budgets.rs` | applies the budgets of namespaces to running work |
 //! | `fleet/history.rs` | the recent load and departures, for the web UI |
-//! | `fleet/autoscaler.rs` | executes the decisions of the autoscaler state machine |
+//! | `fleet/autoscaler.rs` | executes the decisions of one pool's autoscaler state machine |
+//! | `fleet/launch_ids.rs` | the pool and the revision in a launch ID |
 //! | `fleet/provider_text.rs` | shortens and redacts the messages and logs of machines |
 //! | `fleet/options.rs` | the settings, and the command line and credentials of a launched worker |
 
 mod autoscaler;
 mod budgets;
 mod history;
+mod launch_ids;
 mod meter;
 mod options;
 mod provider_text;
@@ -56,7 +58,8 @@ pub(crate) struct FleetManager {
     budgets: BudgetWatch,
     is_limit_reached: bool,
     history: HistoryRecorder,
-    autoscaler: Option<FleetAutoscaler>,
+    /// One for each pool of the cluster file.
+    autoscalers: Vec<FleetAutoscaler>,
 }
 
 impl FleetManager {
@@ -65,10 +68,10 @@ impl FleetManager {
         context: CoordinatorContext,
         inbox: mpsc::UnboundedReceiver<FleetMessage>,
         worker_price: Option<f64>,
-        template: Option<LaunchTemplate>,
+        templates: Vec<LaunchTemplate>,
     ) -> Result<Self, ExecutionError> {
         let meter = UsageMeter::load(&context, worker_price).await?;
-        let autoscaler = FleetAutoscaler::load(&context, template).await?;
+        let autoscalers = FleetAutoscaler::load(&context, templates).await?;
         Ok(Self {
             context,
             inbox,
@@ -77,7 +80,7 @@ impl FleetManager {
             budgets: BudgetWatch::default(),
             is_limit_reached: false,
             history: HistoryRecorder::default(),
-            autoscaler,
+            autoscalers,
         })
     }
 
@@ -107,7 +110,7 @@ impl FleetManager {
         self.context.fleet.lock().lacks_workers = load.workers.is_empty();
         let now = now();
         let mut workloads = self.workloads.collect(&self.context, &load, now);
-        let launched = self.autoscaler.as_ref().map(FleetAutoscaler::list_machines).unwrap_or_default();
+        let launched = self.autoscalers.iter().flat_map(FleetAutoscaler::list_machines).collect();
         self.meter.charge(&self.context, launched, &load.workers, &mut workloads, now);
         self.history.record(&self.context.fleet, &load, &workloads, now);
         let is_reserved = self.context.fleet.poll_reservations();
@@ -127,13 +130,26 @@ impl FleetManager {
         }
 
         let drained_workers = std::mem::take(&mut self.context.fleet.lock().drained_workers);
-        if let Some(autoscaler) = &mut self.autoscaler {
+        for autoscaler in &mut self.autoscalers {
             autoscaler.record_drains(&drained_workers);
             autoscaler.scale(&self.context, &load.workers, &workloads, is_reserved).await;
-            let has_client = is_reserved || workloads.iter().any(|workload| workload.job.is_none());
-            autoscaler.shut_down_if_idle(&self.context, &load, has_client).await;
+        }
+        let has_client = is_reserved || workloads.iter().any(|workload| workload.job.is_none());
+        let has_work = has_client || load.jobs.keys().any(|job| self.can_run(job, &load.workers));
+        let has_machines = self.autoscalers.iter().any(FleetAutoscaler::has_machines);
+        if let Some(autoscaler) = self.autoscalers.first_mut() {
+            autoscaler.shut_down_if_idle(&self.context, &load, has_work, has_machines).await;
         }
         self.meter.save_periodically(&self.context).await;
+    }
+
+    /// Returns whether a job can advance without an operator's help.
+    fn can_run(&self, job: &JobId, workers: &[v1::WorkerSummary]) -> bool {
+        let pool = self.context.fleet.find_pool(job);
+        match self.autoscalers.iter().find(|autoscaler| autoscaler.pool() == pool) {
+            Some(autoscaler) => autoscaler.can_run(&self.context, job, workers),
+            None => workers.iter().any(|worker| worker.pool == pool),
+        }
     }
 
     async fn end_job(&mut self, job: &JobId) {

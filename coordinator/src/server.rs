@@ -195,7 +195,7 @@ impl Coordinator {
     pub fn expect_workers(&self, count: usize) {
         if let Some(term) = self.term.borrow().as_ref() {
             term.schema_pool.expect_workers(count);
-            term.query_scheduler.expect_workers(count);
+            term.query_scheduler.expect_workers(/* pool */ "", count);
         }
     }
 

@@ -122,15 +122,15 @@ class ManagedClusterCase(unittest.TestCase):
     def wait_for_workers(self, count):
         wait_for(lambda: len(self.ask("cluster status")["workers"]) == count)
 
-    def write_job(self, table):
+    def write_job(self, table, **keys):
         job = {"version": 1, "name": "line", "tables": {"rows": table}, "columns": {"target": "y"}}
-        job |= {"train": {"algorithm": "linear_regression"}, "publish": {"model": "line"}}
+        job |= {"train": {"algorithm": "linear_regression"}, "publish": {"model": "line"}, **keys}
         (self.folder / "job.yaml").write_text(json.dumps(job))
 
-    def check_job(self, table=None):
+    def check_job(self, table=None, **keys):
         """Asserts that the cluster trains the same model as `sheaf run`."""
         self.write_job(str(self.data / "rows.csv"))
         expected = self.ask("run job.yaml --workers 1 --store reference")["model"]["sha256"]
         if table:
-            self.write_job(table)
+            self.write_job(table, **keys)
         self.assertEqual(self.ask("submit job.yaml --wait --timeout 8m")["model"]["sha256"], expected)

@@ -62,6 +62,28 @@ class AwsProvider(AwsCase):
         self.assertEqual(self.list_workers(), foreign)
         self.assertGreater(self.s3.list_objects_v2(Bucket="lake", Prefix="sheaf/models/")["KeyCount"], 0)
 
+    def test_a_job_starts_only_an_instance_of_its_pool(self):
+        self.file["coordinators"]["count"] = 1
+        pool = {key: self.file["workers"][key] for key in ["max", "idle", "boot_time", "threads", "memory"]}
+        pool |= {"price_per_hour": 1}
+        large = pool | {"types": ["r5.xlarge"], "disk_gib": 300}
+        self.file["pools"] = {"large": large, "unused": pool | {"types": ["c5.xlarge"]}}
+        launches = set()
+
+        def record_launches(action, parameters, execute):
+            if action == "RunInstances" and "SubnetId" in parameters:
+                launches.add((parameters["InstanceType"], parameters["BlockDeviceMapping.1.Ebs.VolumeSize"]))
+            return execute()
+
+        self.aws.intercept = record_launches
+        self.enterContext(repeating(self.aws.update_hosts))
+        self.up(self.file, "--no-trial")
+        self.assertEqual(self.list_workers(), [])
+        self.check_job("s3://lake/data/rows.csv", pool="large")
+        wait_for(lambda: not self.list_workers())
+        self.assertEqual(launches, {("r5.xlarge", "300")})
+        self.down()
+
     def test_a_worker_with_a_spot_notice_is_replaced(self):
         self.file["coordinators"]["count"] = 1
         self.file["workers"]["min"] = 1

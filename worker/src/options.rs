@@ -27,6 +27,8 @@ pub struct WorkerOptions {
     pub kernel_level: Option<String>,
     /// The worker's display name.
     pub name: String,
+    /// The worker's pool, or empty for the default pool.
+    pub pool: String,
     /// The time without a coordinator after which the worker exits. If `None`, it retries forever.
     pub reconnect_timeout: Option<Duration>,
     /// The time to finish work in progress when draining. After that, the coordinator reassigns the work.

@@ -221,6 +221,7 @@ fn hello(options: &WorkerOptions, resources: &WorkerResources, peer_address: &st
         peer_address: peer_address.to_owned(),
         last_term,
         python: resources.python.support.clone(),
+        pool: options.pool.clone(),
     }
 }
 
@@ -353,7 +354,10 @@ impl WorkerSession<'_> {
         self.query_executor = Some(AbortOnDropHandle::new(tokio::spawn(executor.boxed())));
         let inference =
             schema_tasks::serve(welcome.worker, self.options.name.clone(), self.data_client.clone(), self.resources.clone());
-        self.schema_inference = Some(AbortOnDropHandle::new(self.resources.network_runtime.spawn(inference.boxed())));
+        // These tasks name no pool, so they must not keep the machines of another one busy.
+        if self.options.pool.is_empty() {
+            self.schema_inference = Some(AbortOnDropHandle::new(self.resources.network_runtime.spawn(inference.boxed())));
+        }
         let credentials = self.options.join.credentials.clone();
         self.dispatcher = Some(CommandDispatcher::new(
             welcome.worker,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use sheaf_cluster_runtime::memory::parse_size;
+use sheaf_cluster_scheduler::capabilities::parse_pool;
 use sheaf_coordinator::ReduceScatterMode;
 use sheaf_coordinator::backups::stored_backups::{GroupRestore, parse_backup_name};
 
@@ -216,6 +217,10 @@ pub struct WorkerArgs {
     /// Display name of the worker [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
+    /// Pool of the worker. Outside the default pool, it runs only the jobs and queries that ask for its pool or need its
+    /// Python or GPUs [default: default]
+    #[arg(long, value_name = "NAME", value_parser = parse_pool)]
+    pub pool: Option<String>,
     /// ID under which the autoscaler launched this worker. It is also the worker's name, and makes --reconnect-timeout
     /// default to 15m
     #[arg(long, value_name = "ID", conflicts_with = "name")]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use sheaf_cluster_scheduler::capabilities::format_pool;
 use sheaf_errors::ExitReason;
 use sheaf_model_report::format;
 use sheaf_model_report::table::ColumnAlign;
@@ -118,7 +119,7 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
     if cluster.workers.is_empty() {
         return output;
     }
-    let headers = [
+    let mut headers = vec![
         ("worker", ColumnAlign::Right),
         ("name", ColumnAlign::Left),
         ("state", ColumnAlign::Left),
@@ -145,7 +146,13 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
             summary.address.clone(),
         ]
     };
-    let rows: Vec<Vec<String>> = cluster.workers.iter().map(worker_row).collect();
+    let mut rows: Vec<Vec<String>> = cluster.workers.iter().map(worker_row).collect();
+    if cluster.workers.iter().any(|worker| !worker.pool.is_empty()) {
+        headers.push(("pool", ColumnAlign::Left));
+        for (row, worker) in rows.iter_mut().zip(&cluster.workers) {
+            row.push(format_pool(&worker.pool).to_owned());
+        }
+    }
     output.push('\n');
     output.push_str(&table(style, &headers, &rows));
     // `trouble` is the reason why the worker was last excluded from scheduling, or empty.
@@ -160,6 +167,13 @@ fn describe_autoscaler(status: &v1::AutoscalerStatus) -> String {
     let mut lines = vec![format!(
         "autoscaling from {min_workers} to {max_workers} {provider} workers: {desired_workers} needed, {starting_workers} starting"
     )];
+    for pool in status.pools.iter().filter(|_| status.pools.len() > 1) {
+        let v1::AutoscalerStatus { min_workers, max_workers, desired_workers, starting_workers, .. } = pool;
+        let name = format_pool(&pool.pool);
+        lines.push(format!(
+            "  pool {name}: {min_workers} to {max_workers}, {desired_workers} needed, {starting_workers} starting"
+        ));
+    }
     if status.outdated_workers > 0 {
         lines.push(format!("outdated workers that are being replaced: {}", status.outdated_workers));
     }
@@ -194,7 +208,18 @@ fn autoscaler_json(status: &v1::AutoscalerStatus) -> Value {
             "log_tail": launch.log_tail,
         })
     });
+    let pool_json = |pool: &v1::AutoscalerStatus| {
+        json!({
+            "name": format_pool(&pool.pool),
+            "min_workers": pool.min_workers,
+            "max_workers": pool.max_workers,
+            "desired_workers": pool.desired_workers,
+            "starting_workers": pool.starting_workers,
+            "problem": (!pool.problem.is_empty()).then_some(&pool.problem),
+        })
+    };
     json!({
+        "pools": status.pools.iter().map(pool_json).collect::<Vec<_>>(),
         "provider": status.provider,
         "min_workers": status.min_workers,
         "max_workers": status.max_workers,
@@ -236,6 +261,7 @@ pub fn worker_json(worker: &v1::WorkerSummary) -> Value {
     json!({
         "worker": worker.worker,
         "name": worker.name,
+        "pool": format_pool(&worker.pool),
         "state": worker.state,
         "address": worker.address,
         "pid": worker.pid,

@@ -116,13 +116,13 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     }
 }
 
-/// Reads the `--autoscale` file, if there is one, and checks that its workers will be able to join.
+/// Reads the `--autoscale` file, if there is one, and checks that its workers will be able to join. Returns its pools.
 fn open_autoscaler(
     args: &CoordinatorArgs,
     credentials: &ClusterCredentials,
     locations: &[String],
-) -> Result<Option<AutoscaleOptions>, CommandError> {
-    let Some(path) = &args.autoscale else { return Ok(None) };
+) -> Result<Vec<AutoscaleOptions>, CommandError> {
+    let Some(path) = &args.autoscale else { return Ok(Vec::new()) };
     let mut file = ClusterFile::read(path)?;
     let reject = |problem: &str| Err(CommandError::usage(format!("--autoscale {}: {problem}", path.display())));
     if matches!(credentials, ClusterCredentials::Tls(_)) && args.pki.is_none() {
@@ -134,11 +134,8 @@ fn open_autoscaler(
     {
         return reject("this provider cannot stop replicated coordinators; remove `shutdown_after_idle`");
     }
-    if matches!(file.provider, ProviderKind::Local) {
-        if is_replicated && file.local.directory.is_none() {
-            return reject("replicated coordinators must share their local workers; set the same `local.directory` for all");
-        }
-        file.workers.memory = file.workers.memory.or(Some(default_worker_memory(file.workers.max)));
+    if file.provider == ProviderKind::Local && is_replicated && file.local.directory.is_none() {
+        return reject("replicated coordinators must share their local workers; set the same `local.directory` for all");
     }
     if file.join.is_none() && !group.peers.is_empty() {
         file.join = Some(Vec::from_iter(group.peers.into_values()).join(","));
@@ -146,12 +143,20 @@ fn open_autoscaler(
     if file.join.is_none() && (group.join_existing || args.listen.ip().is_unspecified()) {
         return reject("the address at which workers reach the coordinators is unknown; set `join: HOST:PORT`");
     }
-    file.workers.price_per_hour = file.workers.price_per_hour.or(args.worker_price);
-    let provider = open_provider(&file, &args.state)?;
     let allowed_locations: Vec<String> =
         locations.iter().map(|location| setup::absolute_location(location)).collect::<Result<_, _>>()?;
-    let revision = file.compute_worker_revision(&allowed_locations)?;
-    Ok(Some(AutoscaleOptions { file, provider, allowed_locations, revision }))
+
+    let mut pools = Vec::new();
+    for (pool, mut file) in file.split_pools() {
+        if file.provider == ProviderKind::Local {
+            file.workers.memory = file.workers.memory.or(Some(default_worker_memory(file.workers.max)));
+        }
+        file.workers.price_per_hour = file.workers.price_per_hour.or(args.worker_price);
+        let provider = open_provider(&file, &args.state)?;
+        let revision = file.compute_worker_revision(&allowed_locations)?;
+        pools.push(AutoscaleOptions { pool, file, provider, allowed_locations: allowed_locations.clone(), revision });
+    }
+    Ok(pools)
 }
 
 /// Writes `address` to `file`, if both are given.

@@ -80,6 +80,7 @@ pub fn add_to_request(job: &Job, request: &mut v1::RunQueryRequest) {
     request.tables = json!(job.tables).to_string();
     request.params = json!(job.params).to_string();
     request.functions = json!(job.functions).to_string();
+    request.pool = job.pool.clone().unwrap_or_default();
     request.catalog = json!(job.catalog).to_string();
     request.python = json!(job.python).to_string();
 }
@@ -156,6 +157,7 @@ pub fn select_mentioned(job: &Job, statement: &str) -> Job {
             selected.tables.insert(0, table.clone());
         }
     }
+    selected.pool.clone_from(&job.pool);
     selected.functions.clone_from(&job.functions);
     selected.functions.retain(|name, _| mentions(&text, name));
     if selected.uses_python() {

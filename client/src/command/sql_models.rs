@@ -55,6 +55,7 @@ impl ModelStatement {
         base.functions = serde_json::from_slice(request.functions.as_bytes()).map_err(ExecutionError::internal)?;
         base.python = serde_json::from_slice(request.python.as_bytes()).map_err(ExecutionError::internal)?;
         base.catalog = serde_json::from_slice(request.catalog.as_bytes()).map_err(ExecutionError::internal)?;
+        base.pool = (!request.pool.is_empty()).then(|| request.pool.clone());
         let creation = match &statement.kind {
             StatementKind::CreateModel(declared) => Some(CreateModel::bind(declared, &base.params).map_err(statement_error)?),
             _ => None,
@@ -136,7 +137,8 @@ impl ModelStatement {
             () = interrupted() => return Err(CommandError::new(ExitReason::Interrupted, "interrupted; nothing was trained")),
         };
         let job = creation.build_job(&self.base, &schema, &classes).map_err(statement_error)?;
-        let job = Job { functions: self.base.functions.clone(), python: self.base.python.clone(), ..job };
+        let job =
+            Job { functions: self.base.functions.clone(), python: self.base.python.clone(), pool: self.base.pool.clone(), ..job };
         let result = self.run_job(job, cluster).await?;
         Ok(result.model.get().and_then(|model| model.version.get().copied()))
     }

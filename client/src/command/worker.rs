@@ -58,6 +58,7 @@ pub fn worker(mut args: WorkerArgs) -> Result<ExitReason, CommandError> {
         paranoid: args.paranoid,
         kernel_level: args.kernel_level,
         name,
+        pool: args.pool.unwrap_or_default(),
         reconnect_timeout: args.reconnect_timeout,
         drain_timeout: args.drain_timeout,
         parent_pid: args.parent,

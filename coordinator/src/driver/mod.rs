@@ -252,6 +252,7 @@ impl JobDriver {
             store.write(&marker_file, &marker).await?;
         }
         context.propose(ClusterLogEntry::JobStarted { job: job.clone(), now: now() }).await?;
+        let requirement = user_code::select_pool(&mut context, &job, &record.namespace, &spec)?;
         let demand = spec.estimate.to_demand(spec.python_device.is_some());
         context.fleet.start_job(job.clone(), record.namespace.clone(), spec.origin.clone(), demand).await;
         let may_train = matches!(&spec.request, JobRequest::Run { job } if !job.only_writes());
@@ -300,10 +301,10 @@ impl JobDriver {
                 if record.term.0 == driver.context.epoch { "the store was unavailable" } else { "the coordinator was restarted" };
             driver.log(None, format!("{cause}; resuming the job after {finished} finished phases"));
         }
-        if let Some(device) = spec.python_device {
+        if requirement.python.is_some() {
             let job: &Job = spec.existing.as_ref().map_or(spec.request.job(), |existing| &existing.job);
             let only_scores = spec.existing.is_some() || matches!(spec.request, JobRequest::Predict(_));
-            user_code::enable(&mut driver, job, device, only_scores).await?;
+            user_code::enable(&mut driver, job, requirement, only_scores).await?;
         }
         Box::pin(extract::run(&mut driver, &spec.request, spec.existing.as_ref())).await?;
         match (spec.request, spec.existing) {

@@ -57,6 +57,8 @@ pub(super) async fn publish(
     // Scoring reads the current versions of the model's tables, so only the result keeps the pinned ones.
     let mut unpinned_job = Job::clone(job);
     unpinned_job.set_table_versions(&BTreeMap::new());
+    // A model may be scored on another pool or cluster.
+    unpinned_job.pool = None;
     // The record is stored with the job first, without a name or version. Publishing adds them.
     let record = ModelRecord {
         name: None,

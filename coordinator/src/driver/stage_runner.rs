@@ -38,7 +38,9 @@ impl RunnerPlacement {
 
     /// Places runners side by side if the dataset is small, and they keep as many workers busy as one of them could.
     pub async fn choose(driver: &JobDriver, dataset: &Dataset, runners: usize) -> Result<Self, ExecutionError> {
-        let workers = list_workers(&driver.context).await.map_err(|status| ExecutionError::internal(status.message()))?;
+        let mut workers = list_workers(&driver.context).await.map_err(|status| ExecutionError::internal(status.message()))?;
+        let pool = driver.context.fleet.find_pool(&driver.job);
+        workers.retain(|worker| worker.pool == pool);
         let is_small = dataset.rows().saturating_mul(dataset.schema().fields().len() as u64) <= MAX_REPLICATED_VALUES;
         // Python code would run over all rows on every worker.
         if !is_small || driver.user_code_scope.is_some() || runners < workers.len().min(dataset.shard_count() as usize) {

@@ -1,10 +1,11 @@
-//! Jobs that run Python code: their scope, their placement on capable workers, and the provenance of their models.
+//! Job placement on a pool, and jobs that run Python code: their scope, their capable workers, and the provenance of their models.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use sheaf_cluster_scheduler::id::JobId;
 use sheaf_cluster_scheduler::stage::StagePlan;
 use sheaf_cluster_scheduler::{SchedulerEvent, WaitReason, WorkerCapabilities, WorkerRequirement};
 use sheaf_data_features::pipeline::artifact::{ModelArtifact, PythonProvenance};
@@ -12,10 +13,12 @@ use sheaf_data_features::stage_spec::StageSpecification;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job_spec::Job;
 use sheaf_model_registry::models::ModelId;
-use sheaf_model_spec::user_code::{ComputeDevice, UserCodeScope};
+use sheaf_model_spec::user_code::UserCodeScope;
 
 use super::{JobDriver, phases};
+use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::event_loop::LoopInput;
+use crate::jobs::placement::choose_workers;
 use crate::jobs::submit::list_workers;
 use crate::plan_cache::JobPlanCache;
 
@@ -28,9 +31,30 @@ struct EnvironmentDescription {
     packages: BTreeMap<String, String>,
 }
 
+/// Restricts a job to its pool, before the autoscaler sees it. Returns its whole requirement, for [`enable`].
+pub fn select_pool(
+    context: &mut CoordinatorContext,
+    job: &JobId,
+    namespace: &str,
+    spec: &AcceptedJobSpec,
+) -> Result<WorkerRequirement, ExecutionError> {
+    let chosen = choose_workers(context, namespace, spec.request.job(), spec.python_device)?;
+    if !chosen.pool_or_default().is_empty() {
+        context.fleet.lock().job_pools.insert(job.clone(), chosen.pool_or_default().to_owned());
+        let requirement = WorkerRequirement { pool: chosen.pool.clone(), python: None };
+        context.queries = context.queries.with_requirement(requirement.clone());
+        context.events.send(LoopInput::Event(SchedulerEvent::RequirementSet { job: job.clone(), requirement }));
+    }
+    Ok(chosen)
+}
+
 /// Lets the stages and queries of a job run Python code, and restricts them to the workers that can.
-pub async fn enable(driver: &mut JobDriver, job: &Job, device: ComputeDevice, only_scores: bool) -> Result<(), ExecutionError> {
-    let mut requirement = WorkerRequirement { namespace: driver.namespace.clone(), needs_gpu: device == ComputeDevice::Cuda };
+pub async fn enable(
+    driver: &mut JobDriver,
+    job: &Job,
+    mut requirement: WorkerRequirement,
+    only_scores: bool,
+) -> Result<(), ExecutionError> {
     // A trained module can move to the CPU, but a user's function chooses its device itself.
     let is_gpu_optional = only_scores && job.python_calls().next().is_none() && job.python_steps().next().is_none();
     check_workers(driver, &mut requirement, is_gpu_optional).await?;
@@ -44,8 +68,7 @@ pub async fn enable(driver: &mut JobDriver, job: &Job, device: ComputeDevice, on
     driver.user_code_scope = Some(serde_json::to_string(&scope).map_err(ExecutionError::internal)?);
     let context = &mut driver.context;
     context.execution.user_code.scope = Arc::new(scope);
-    context.queries =
-        context.queries.with_execution_context(context.execution.clone()).with_requirement(Some(requirement.clone()));
+    context.queries = context.queries.with_execution_context(context.execution.clone()).with_requirement(requirement.clone());
     // The plan from validation was made before the job had a scope.
     context.plans = JobPlanCache::default();
     context.events.send(LoopInput::Event(SchedulerEvent::RequirementSet { job: driver.job.clone(), requirement }));
@@ -66,9 +89,12 @@ async fn check_workers(
         }
         tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
     };
-    let offers: Vec<WorkerCapabilities> = workers.into_iter().filter_map(|worker| worker.python).map(Into::into).collect();
-    if is_gpu_optional && !offers.iter().any(|offer| offer.satisfies(requirement)) {
-        requirement.needs_gpu = false;
+    let offers: Vec<WorkerCapabilities> = workers.iter().map(WorkerCapabilities::from).collect();
+    if is_gpu_optional
+        && !offers.iter().any(|offer| offer.satisfies(requirement))
+        && let Some(python) = &mut requirement.python
+    {
+        python.needs_gpu = false;
     }
     if offers.iter().any(|offer| offer.satisfies(requirement)) {
         return Ok(());
@@ -77,7 +103,7 @@ async fn check_workers(
         driver.log(None, format!("the job {}", WaitReason::NoCapableWorker(requirement.clone())));
         return Ok(());
     }
-    let message = match offers.iter().any(|offer| offer.allows_python(&requirement.namespace)) {
+    let message = match offers.iter().any(|offer| offer.allows_python(&driver.namespace)) {
         true => "the job or its model has `device: cuda`, but the workers have no GPU; list the GPUs with `--gpus`",
         false => "the job or a model that it refers to runs Python code; if you trust it, pass `--allow-python`",
     };

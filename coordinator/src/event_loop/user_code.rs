@@ -6,11 +6,15 @@ use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand, watch
 use super::EventLoop;
 
 impl EventLoop {
+    fn runs_python(&self, job: &JobId) -> bool {
+        self.scheduler.requirement(job).is_some_and(|requirement| requirement.python.is_some())
+    }
+
     /// Appends a printed line to the log of its job, if that is still running. The line may contain a namespace's data, so
     /// it stays out of the process log.
     pub(super) fn log_job_output(&self, worker: WorkerId, output: v1::JobOutput) {
         let job = JobId(output.job);
-        if self.scheduler.requirement(&job).is_some() {
+        if self.runs_python(&job) {
             let line = v1::LogLine { level: "info".to_owned(), worker: Some(worker.0), text: output.text, ..Default::default() };
             self.feeds.for_job(&job).send(WatchEvent::Log(line));
         }
@@ -18,7 +22,7 @@ impl EventLoop {
 
     /// Tells the workers that a job with Python code has ended. Closing its stages does not interrupt a call that hangs.
     pub(super) fn stop_python_calls(&self, job: &JobId) {
-        if self.scheduler.requirement(job).is_some() {
+        if self.runs_python(job) {
             self.send_end_to_python_workers(job);
         }
     }

@@ -1,4 +1,4 @@
-//! Autoscaler loop: feeds the state machine, logs its launch records, and runs its calls to the provider.
+//! Autoscaler loop of one pool: feeds the state machine, logs its launch records, and runs its calls to the provider.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use sheaf_cluster_providers::{LaunchedMachine, MachineDiagnosis, ProviderError};
 use sheaf_cluster_scheduler::autoscale::{
-    AutoscaleCommand, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchRevision, LaunchState, ObservedWorker,
-    WorkerSize, WorkloadDemand,
+    AutoscaleCommand, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchState, ObservedWorker, WorkerSize,
+    WorkloadDemand,
 };
 use sheaf_cluster_scheduler::id::{JobId, WorkerId};
 use sheaf_cluster_scheduler::usage::MeteredMachine;
@@ -18,6 +18,7 @@ use sheaf_proto::v1;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
+use super::launch_ids::{LaunchOwners, create_id_parts};
 use super::options::LaunchTemplate;
 use super::provider_text::{shorten, take_log_tail};
 use super::workloads::ActiveWorkload;
@@ -27,18 +28,10 @@ use crate::background_tasks::key_value::scan_prefix;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::event_loop::{LoadSnapshot, LoopInput};
-use crate::monitoring::fleet_status::quote_log;
+use crate::monitoring::fleet_status::{combine_pools, quote_log};
 use crate::monitoring::metrics::fleet::LAUNCH_STATES;
 
 const LAUNCH_PREFIX: &str = "launch/";
-
-/// The number of characters of each hash of the workers' revision in a launch ID. Together with the cluster's ID, a
-/// launch ID must fit into a machine name of 63 characters.
-const COMPATIBILITY_CHARS: usize = 4;
-const SETTINGS_CHARS: usize = 5;
-
-/// The number of random characters that distinguish the launch IDs of one leader.
-const RANDOM_ID_CHARS: usize = 7;
 
 enum ProviderAnswer {
     Launched(String, Result<LaunchedMachine, ProviderError>),
@@ -50,6 +43,7 @@ enum ProviderAnswer {
 pub(super) struct FleetAutoscaler {
     state: AutoscalerStateMachine,
     template: LaunchTemplate,
+    owners: LaunchOwners,
     calls: JoinSet<ProviderAnswer>,
     /// The jobs that a launched worker could not run, for which no more are launched or kept.
     unsuitable_jobs: BTreeSet<JobId>,
@@ -59,36 +53,57 @@ pub(super) struct FleetAutoscaler {
 }
 
 impl FleetAutoscaler {
-    /// Takes over the launches in the log. Returns `None` for a cluster of fixed size.
-    pub async fn load(context: &CoordinatorContext, template: Option<LaunchTemplate>) -> Result<Option<Self>, ExecutionError> {
+    /// Takes over the launches in the log. Returns an autoscaler for each template.
+    pub async fn load(context: &CoordinatorContext, templates: Vec<LaunchTemplate>) -> Result<Vec<Self>, ExecutionError> {
         let records: BTreeMap<String, LaunchRecord> = scan_prefix(context, LAUNCH_PREFIX).await?;
-        let Some(template) = template else {
-            if records.values().any(|record| record.state != LaunchState::Ended) {
-                warn!(
-                    code = %DiagnosticCode::ProviderFailed,
-                    "an earlier leader has launched workers that this one cannot stop; start every coordinator with --autoscale"
-                );
-            }
-            return Ok(None);
-        };
-        // The end of a ULID is its random part.
-        let leader_id = ulid::Ulid::new().to_string()[ulid::ULID_LEN - RANDOM_ID_CHARS..].to_lowercase();
-        let revision = LaunchRevision {
-            compatibility: format!("w{}", &template.options.revision.compatibility[..COMPATIBILITY_CHARS]),
-            settings: template.options.revision.settings[..SETTINGS_CHARS].to_owned(),
-        };
-        let state = AutoscalerStateMachine::new(template.options.to_policy(), revision, &leader_id, records, now());
-        let autoscaler = Self {
-            state,
-            template,
-            calls: JoinSet::new(),
-            unsuitable_jobs: BTreeSet::new(),
-            termination_error: None,
-            launch_failures: 0,
-            idle_since: Instant::now(),
-        };
-        autoscaler.publish(context, 0);
-        Ok(Some(autoscaler))
+        if templates.is_empty() && records.values().any(|record| record.state != LaunchState::Ended) {
+            warn!(
+                code = %DiagnosticCode::ProviderFailed,
+                "an earlier leader has launched workers that this one cannot stop; start every coordinator with --autoscale"
+            );
+        }
+        let owners = LaunchOwners::new(templates.iter().map(|template| template.options.pool.as_str()))?;
+
+        let mut autoscalers = Vec::new();
+        for template in templates {
+            let options = &template.options;
+            let (revision, leader_id) = create_id_parts(&options.pool, &options.revision);
+            let mut own_records = records.clone();
+            own_records.retain(|id, _| owners.find_pool(id) == options.pool);
+            let state = AutoscalerStateMachine::new(options.to_policy(), revision, &leader_id, own_records, now());
+            let autoscaler = Self {
+                state,
+                template,
+                owners: owners.clone(),
+                calls: JoinSet::new(),
+                unsuitable_jobs: BTreeSet::new(),
+                termination_error: None,
+                launch_failures: 0,
+                idle_since: Instant::now(),
+            };
+            autoscaler.publish(context, 0);
+            autoscalers.push(autoscaler);
+        }
+        Ok(autoscalers)
+    }
+
+    pub fn pool(&self) -> &str {
+        &self.template.options.pool
+    }
+
+    fn owns(&self, launch_id: &str) -> bool {
+        self.owners.find_pool(launch_id) == self.pool()
+    }
+
+    pub fn has_machines(&self) -> bool {
+        self.state.count_up_to(LaunchState::Terminating) > 0
+    }
+
+    /// Returns whether a job of this pool can advance without an operator's help.
+    pub fn can_run(&self, context: &CoordinatorContext, job: &JobId, workers: &[v1::WorkerSummary]) -> bool {
+        let cannot_launch = self.state.are_machines_failing() || context.fleet.describe_spending_limit().is_some();
+        let has_worker = workers.iter().any(|worker| worker.pool == self.pool());
+        (has_worker || !cannot_launch) && !self.unsuitable_jobs.contains(job)
     }
 
     /// Returns the machines that exist, by launch ID.
@@ -131,8 +146,16 @@ impl FleetAutoscaler {
                 Err(error) => assert!(error.is_cancelled(), "a call to the provider panicked: {error}"),
             }
         }
-        let mut demands = self.select_demands(context, workers, workloads);
-        let workers: Vec<ObservedWorker> = workers.iter().map(|worker| observe_worker(worker, workloads, is_reserved)).collect();
+        // Previews and schema inference run on the default pool.
+        let is_reserved = is_reserved && self.pool().is_empty();
+        let own_workloads: Vec<ActiveWorkload> =
+            workloads.iter().filter(|workload| workload.pool.as_deref() == Some(self.pool())).cloned().collect();
+        let mut demands = self.select_demands(context, workers, &own_workloads);
+        let workers: Vec<ObservedWorker> = workers
+            .iter()
+            .filter(|worker| worker.pool == self.pool())
+            .map(|worker| observe_worker(worker, workloads, is_reserved))
+            .collect();
         demands.extend(is_reserved.then(WorkloadDemand::default));
         self.state.suspend(context.fleet.describe_spending_limit(), now());
         let decision = self.state.decide(&workers, &demands, now());
@@ -147,28 +170,35 @@ impl FleetAutoscaler {
         if !decision.commands.is_empty() && context.has_term_ended().await {
             return;
         }
-        announce_launches(context, &decision.commands, workloads);
+        announce_launches(context, &decision.commands, &own_workloads);
         for command in decision.commands {
             self.execute(context, command);
         }
         self.launch_failures += decision.failures.len() as u64;
         self.publish(context, decision.desired);
         for id in &decision.failures {
-            announce_failure(context, id, workloads);
+            announce_failure(context, id, &own_workloads);
         }
-        context.fleet.lock().held_jobs.retain(|_, job| !self.state.should_begin(job.demand, &workers, now().since(job.since)));
+        context
+            .fleet
+            .lock()
+            .held_jobs
+            .retain(|_, job| job.pool != self.pool() || !self.state.should_begin(job.demand, &workers, now().since(job.since)));
     }
 
-    /// Stops the coordinators once there has been no work for `shutdown_after_idle`, and no machine is left. A job
-    /// that only an operator can help is no work. `has_client` tells whether a query or preview is under way.
-    pub async fn shut_down_if_idle(&mut self, context: &CoordinatorContext, load: &LoadSnapshot, has_client: bool) {
+    /// Stops the coordinators once no pool has had work for `shutdown_after_idle`, and none has a machine left.
+    pub async fn shut_down_if_idle(
+        &mut self,
+        context: &CoordinatorContext,
+        load: &LoadSnapshot,
+        has_work: bool,
+        has_machines: bool,
+    ) {
         let Some(period) = self.template.options.file.shutdown_after_idle else { return };
-        let cannot_launch = self.state.are_machines_failing() || context.fleet.describe_spending_limit().is_some();
-        let can_run_jobs = !cannot_launch || !load.workers.is_empty();
-        if has_client || (can_run_jobs && load.jobs.keys().any(|job| !self.unsuitable_jobs.contains(job))) {
+        if has_work {
             self.idle_since = Instant::now();
         }
-        if self.idle_since.elapsed() < period || self.state.count_up_to(LaunchState::Terminating) > 0 {
+        if self.idle_since.elapsed() < period || has_machines {
             return;
         }
         // If the cluster keeps running, the next attempt follows after another period.
@@ -202,7 +232,7 @@ impl FleetAutoscaler {
         let launched = self.list_machines();
         let current =
             workers.iter().filter(|worker| launched.contains_key(&worker.name) && !self.state.is_outdated(&worker.name));
-        let offers: Vec<WorkerCapabilities> = current.map(|worker| worker.python.clone().unwrap_or_default().into()).collect();
+        let offers: Vec<WorkerCapabilities> = current.map(WorkerCapabilities::from).collect();
         let find_unsuitable = |workload: &ActiveWorkload| {
             let requirement = workload.unmet_requirement.as_ref()?;
             workload.job.clone().filter(|job| match offers.is_empty() {
@@ -265,7 +295,9 @@ impl FleetAutoscaler {
                 self.state.record_launch(&id, outcome, now());
             }
             ProviderAnswer::Listed(result) => {
-                let listing = result.map(BTreeSet::from_iter).map_err(|error| self.record_error(context, "list", &error));
+                // A provider lists the machines of all pools.
+                let own_ids = result.map(|ids| ids.into_iter().filter(|id| self.owns(id)).collect::<BTreeSet<String>>());
+                let listing = own_ids.map_err(|error| self.record_error(context, "list", &error));
                 if let Err(error) = &listing
                     && self.state.problem() != Some(error.as_str())
                 {
@@ -307,13 +339,7 @@ impl FleetAutoscaler {
             log_tail: record.log_tail.clone(),
             has_failed: record.has_failed,
         };
-        let mut launches: Vec<v1::LaunchSummary> = self.state.launches().map(summarize).collect();
-        launches.sort_by_key(|launch| Reverse(launch.requested_ms));
-        let metrics = context.metrics.fleet();
-        metrics.desired_workers.set(desired as i64);
-        for state in LAUNCH_STATES {
-            metrics.launches.with_label(state).set(launches.iter().filter(|launch| launch.state == *state).count() as i64);
-        }
+        let launches: Vec<v1::LaunchSummary> = self.state.launches().map(summarize).collect();
 
         // A machine that cannot be terminated costs money, so that is shown even beside another problem.
         let (problem, failed_id) = self.state.find_problem().unwrap_or_default();
@@ -327,11 +353,15 @@ impl FleetAutoscaler {
 
         let file = &self.template.options.file;
         let mut status = context.fleet.lock();
-        status.incompatible_launches =
-            launches.iter().map(|launch| &launch.id).filter(|id| !self.state.is_compatible(id)).cloned().collect();
-        status.unsuitable_jobs.clone_from(&self.unsuitable_jobs);
-        status.launches = launches;
-        status.autoscaler = Some(v1::AutoscalerStatus {
+        status.incompatible_launches.retain(|id| !self.owns(id));
+        status
+            .incompatible_launches
+            .extend(launches.iter().map(|launch| &launch.id).filter(|id| !self.state.is_compatible(id)).cloned());
+        status.unsuitable_jobs.insert(self.pool().to_owned(), self.unsuitable_jobs.clone());
+        status.launches.retain(|launch| !self.owns(&launch.id));
+        status.launches.extend(launches);
+        status.launches.sort_by_key(|launch| Reverse(launch.requested_ms));
+        let own_status = v1::AutoscalerStatus {
             provider: file.provider.name().to_owned(),
             min_workers: file.workers.min,
             max_workers: file.workers.max,
@@ -343,7 +373,16 @@ impl FleetAutoscaler {
             failed_launch,
             launch_failures: self.launch_failures,
             ..Default::default()
-        });
+        };
+        status.pools.insert(self.pool().to_owned(), own_status);
+
+        let total = combine_pools(&status.pools);
+        let metrics = context.metrics.fleet();
+        metrics.desired_workers.set(i64::from(total.desired_workers));
+        for state in LAUNCH_STATES {
+            metrics.launches.with_label(state).set(status.launches.iter().filter(|launch| launch.state == *state).count() as i64);
+        }
+        status.autoscaler = Some(total);
     }
 }
 

@@ -21,21 +21,22 @@ pub struct FleetOptions {
     pub worker_price: Option<f64>,
     /// Whether a spent budget also stops the running work of its namespace.
     pub has_hard_budgets: bool,
-    /// The autoscaler. Without one, the cluster has a fixed size.
-    pub autoscale: Option<AutoscaleOptions>,
+    /// The autoscaler of each pool, beginning with the default pool. Without any, the cluster has a fixed size.
+    pub autoscale: Vec<AutoscaleOptions>,
 }
 
 impl FleetOptions {
     pub(crate) fn has_price(&self) -> bool {
-        self.worker_price.is_some()
-            || self.autoscale.as_ref().is_some_and(|options| options.file.workers.price_per_hour.is_some())
+        self.worker_price.is_some() || self.autoscale.iter().any(|options| options.file.workers.price_per_hour.is_some())
     }
 }
 
-/// The settings of the autoscaler.
+/// The settings of the autoscaler of one pool.
 #[derive(Debug, Clone)]
 pub struct AutoscaleOptions {
-    /// The file given to `--autoscale`. Without `join`, workers use the address on which the coordinator listens.
+    /// The name of the pool, or empty for the default pool.
+    pub pool: String,
+    /// This pool's part of the `--autoscale` file. Without `join`, workers use the address on which the coordinator listens.
     pub file: ClusterFile,
     /// Starts and stops the machines.
     pub provider: Arc<dyn WorkerProvider>,

@@ -20,6 +20,8 @@ pub(super) struct ActiveWorkload {
     pub job: Option<JobId>,
     pub namespace: String,
     pub origin: Option<ProgramAction>,
+    /// The pool that is scaled for it, if any.
+    pub pool: Option<String>,
     /// The workers on which it had work.
     pub workers: BTreeSet<WorkerId>,
     /// The workers that run its query tasks, or have the only copy of its shuffle data.
@@ -84,6 +86,7 @@ impl WorkloadTracker {
             if let Some(limit) = job_load.parallelism.filter(|_| !job_load.workers.is_empty()) {
                 known.demand.parallelism = limit;
             }
+            known.pool = Some(context.fleet.find_pool(job));
             known.demand.successors = job_load.successors;
             known.demand.lacks_capable_worker = job_load.unmet_requirement.is_some();
             known.unmet_requirement.clone_from(&job_load.unmet_requirement);
@@ -95,13 +98,23 @@ impl WorkloadTracker {
                 jobs.entry(job.clone()).and_modify(|workload| workload.add_query(&query, since));
             } else {
                 let namespace = resolve_namespace(&query.namespace).to_owned();
-                let mut workload = ActiveWorkload { namespace, origin: query.origin.clone(), ..ActiveWorkload::default() };
+                let mut workload = ActiveWorkload {
+                    namespace,
+                    origin: query.origin.clone(),
+                    pool: query.pool.clone(),
+                    ..ActiveWorkload::default()
+                };
                 workload.add_query(&query, since);
                 workloads.push(workload);
             }
         }
         for (namespace, worker) in context.fleet.poll_previews() {
-            workloads.push(ActiveWorkload { namespace, workers: BTreeSet::from([worker]), ..ActiveWorkload::default() });
+            workloads.push(ActiveWorkload {
+                namespace,
+                pool: Some(String::new()),
+                workers: BTreeSet::from([worker]),
+                ..ActiveWorkload::default()
+            });
         }
         workloads.extend(jobs.into_values());
         workloads

@@ -89,19 +89,21 @@ pub async fn describe_wait(context: &CoordinatorContext, job: &JobId) -> Result<
     context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
     let is_held = context.fleet.lock().held_jobs.contains_key(job);
     let lacks_workers = context.fleet.lock().lacks_workers;
+    let pool = context.fleet.find_pool(job);
     let queries = &context.query_registry;
     let lack_of_workers = match reason.await? {
         Some(reason @ (WaitReason::NoWorkers { .. } | WaitReason::NoCapableWorker(_))) => reason.to_string(),
         None if is_held || queries.has_query(job, |query| query.waits_for_worker) => "waiting for a worker".to_owned(),
         // The scheduler does not know of a query that has lost its last worker.
-        None if lacks_workers => return Ok(context.fleet.describe_wait()),
+        None if lacks_workers => return Ok(context.fleet.describe_wait(&pool)),
         None if queries.has_query(job, |query| query.waits_for_slot()) => return Ok(Some(WAITING_FOR_SLOT.to_owned())),
         other => return Ok(other.map(|reason| reason.to_string())),
     };
-    if context.fleet.lock().unsuitable_jobs.contains(job) {
-        return Ok(Some(format!("{lack_of_workers}, or add that to `workers.arguments` in the cluster file")));
+    if context.fleet.lock().unsuitable_jobs.get(&pool).is_some_and(|jobs| jobs.contains(job)) {
+        let section = if pool.is_empty() { "workers".to_owned() } else { format!("pools.{pool}") };
+        return Ok(Some(format!("{lack_of_workers}, or add that to `{section}.arguments` in the cluster file")));
     }
-    Ok(Some(context.fleet.describe_wait().unwrap_or(lack_of_workers)))
+    Ok(Some(context.fleet.describe_wait(&pool).unwrap_or(lack_of_workers)))
 }
 
 /// Adds the reason why an unfinished job is not making progress.

@@ -5,6 +5,7 @@ pub(crate) mod evaluation_view;
 pub(crate) mod job_activity;
 pub mod job_log;
 pub(crate) mod keyed_slots;
+pub(crate) mod placement;
 pub(crate) mod stored_outcome;
 pub(crate) mod submit;
 pub mod validate;

@@ -231,7 +231,10 @@ async fn validate_request(
     let ValidatedRequest { data_fingerprint, mut estimate, existing_model: existing, warm_start_model, scoring_fingerprint } =
         validate(context, &mut request, pinned_models, now_ns).await?;
     let python_device = user_code::authorize_request(context, &request, existing.as_ref(), warm_start_model.as_ref()).await?;
-    let workers = list_workers(context).await.map_err(|status| ExecutionError::internal(status.message()))?;
+    let namespace = tenancy::resolve_namespace(context.namespace().unwrap_or_default());
+    let requirement = super::placement::choose_workers(context, namespace, request.job(), python_device)?;
+    let mut workers = list_workers(context).await.map_err(|status| ExecutionError::internal(status.message()))?;
+    workers.retain(|worker| requirement.allows_pool(&worker.pool));
     estimate.workers = workers.len() as u32;
     estimate.memory_bytes = workers.iter().map(|worker| worker.memory_bytes).sum();
     Ok(AcceptedJobSpec {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use sheaf_cluster_providers::WorkerPool;
 use sheaf_cluster_scheduler::autoscale::WorkloadDemand;
+use sheaf_cluster_scheduler::capabilities::format_pool;
 use sheaf_cluster_scheduler::id::{JobId, Millis, WorkerId};
 use sheaf_cluster_scheduler::usage::WorkerUsage;
 use sheaf_proto::v1;
@@ -62,6 +63,33 @@ pub fn quote_log(launch: &v1::LaunchSummary) -> String {
     }
 }
 
+/// Returns the status of a whole cluster from those of its pools.
+pub fn combine_pools(pools: &BTreeMap<String, v1::AutoscalerStatus>) -> v1::AutoscalerStatus {
+    let mut total = v1::AutoscalerStatus::default();
+    let mut problems = Vec::new();
+    for (name, pool) in pools {
+        total.provider.clone_from(&pool.provider);
+        total.min_workers = total.min_workers.saturating_add(pool.min_workers);
+        total.max_workers = total.max_workers.saturating_add(pool.max_workers);
+        total.desired_workers += pool.desired_workers;
+        total.starting_workers += pool.starting_workers;
+        total.outdated_workers += pool.outdated_workers;
+        total.workers_awaiting_replacement += pool.workers_awaiting_replacement;
+        total.launch_failures += pool.launch_failures;
+        if total.failed_launch.is_none() {
+            total.failed_launch.clone_from(&pool.failed_launch);
+        }
+        if !pool.problem.is_empty() {
+            let prefix = if pools.len() > 1 { format!("pool {}: ", format_pool(name)) } else { String::new() };
+            problems.push(format!("{prefix}{}", pool.problem));
+        }
+        // A launch's log is private, and is hidden only in the total.
+        total.pools.push(v1::AutoscalerStatus { pool: name.clone(), failed_launch: None, ..pool.clone() });
+    }
+    total.problem = problems.join("; ");
+    total
+}
+
 /// A message from a job's driver.
 pub enum FleetMessage {
     /// The job has started, with the demand that its size suggests.
@@ -72,6 +100,7 @@ pub enum FleetMessage {
 
 /// A job that waits for its first workers until this is dropped.
 pub struct HeldJob {
+    pub pool: String,
     pub demand: WorkloadDemand,
     pub since: Millis,
     _release: oneshot::Sender<()>,
@@ -82,13 +111,17 @@ pub struct HeldJob {
 pub struct FleetStatus {
     /// The usage by account, including what is not in the log yet.
     pub accounts: BTreeMap<String, WorkerUsage>,
+    /// The status of all pools together.
     pub autoscaler: Option<v1::AutoscalerStatus>,
+    pub pools: BTreeMap<String, v1::AutoscalerStatus>,
+    /// The pools of the running jobs that are not in the default pool.
+    pub job_pools: BTreeMap<JobId, String>,
     pub held_jobs: BTreeMap<JobId, HeldJob>,
     pub launches: Vec<v1::LaunchSummary>,
     /// The outdated launches whose workers could fail a job or change its result, and so may not join.
     pub incompatible_launches: BTreeSet<String>,
-    /// The jobs that launched workers cannot run, for which none are launched or kept.
-    pub unsuitable_jobs: BTreeSet<JobId>,
+    /// The jobs that launched workers cannot run, for which none are launched or kept, by pool.
+    pub unsuitable_jobs: BTreeMap<String, BTreeSet<JobId>>,
     /// The names of the workers that operators have drained since the last sample.
     pub drained_workers: Vec<String>,
     /// Whether no worker was connected at the last sample.
@@ -106,7 +139,9 @@ pub struct FleetStatus {
 pub struct FleetHandle {
     status: Arc<Mutex<FleetStatus>>,
     messages: mpsc::UnboundedSender<FleetMessage>,
-    /// The time that a launched worker may take to join, if the cluster launches any.
+    /// The pools of the cluster file. The default pool has the empty name.
+    pub pools: Arc<BTreeMap<String, WorkerPool>>,
+    /// The time that a launched worker of the default pool may take to join, if the cluster launches any.
     pub join_timeout: Option<Duration>,
     /// Whether workers have a price, which budgets need.
     pub has_price: bool,
@@ -117,20 +152,37 @@ pub struct FleetHandle {
 }
 
 impl FleetHandle {
-    /// Creates the handle, and the inbox of the fleet task. `pool` is absent for a cluster of fixed size.
+    /// Creates the handle, and the inbox of the fleet task. `pools` is empty for a cluster of fixed size.
     pub fn new(
-        pool: Option<&WorkerPool>,
+        pools: BTreeMap<String, WorkerPool>,
         has_price: bool,
         has_hard_budgets: bool,
     ) -> (Self, mpsc::UnboundedReceiver<FleetMessage>) {
         let (messages, inbox) = mpsc::unbounded_channel();
+        let pool = pools.get("");
         let join_timeout = pool.map(|pool| pool.join_timeout);
         let spending_limit = pool.and_then(|pool| pool.monthly_spending_limit);
-        (Self { status: Arc::default(), messages, join_timeout, has_price, has_hard_budgets, spending_limit }, inbox)
+        (
+            Self {
+                status: Arc::default(),
+                messages,
+                pools: Arc::new(pools),
+                join_timeout,
+                has_price,
+                has_hard_budgets,
+                spending_limit,
+            },
+            inbox,
+        )
     }
 
     pub fn lock(&self) -> MutexGuard<'_, FleetStatus> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the pool of a running job.
+    pub fn find_pool(&self, job: &JobId) -> String {
+        self.lock().job_pools.get(job).cloned().unwrap_or_default()
     }
 
     pub fn find_usage(&self, account: &str) -> Option<v1::WorkerUsage> {
@@ -174,11 +226,12 @@ impl FleetHandle {
         Some(status)
     }
 
-    /// Announces a job. On an elastic cluster, it then waits until the autoscaler lets it begin.
+    /// Announces a job. If its pool is elastic, it then waits until the autoscaler lets it begin.
     pub async fn start_job(&self, job: JobId, namespace: String, origin: Option<ProgramAction>, demand: WorkloadDemand) {
         let (release, released) = oneshot::channel();
-        if self.join_timeout.is_some() {
-            self.lock().held_jobs.insert(job.clone(), HeldJob { demand, since: now(), _release: release });
+        let pool = self.find_pool(&job);
+        if self.pools.contains_key(&pool) {
+            self.lock().held_jobs.insert(job.clone(), HeldJob { pool, demand, since: now(), _release: release });
         } else {
             drop(release);
         }
@@ -193,6 +246,7 @@ impl FleetHandle {
         let (reply, done) = oneshot::channel();
         let _ = self.messages.send(FleetMessage::JobEnding { job: job.clone(), reply });
         let _ = done.await;
+        self.lock().job_pools.remove(job);
     }
 
     /// Asks for a worker for work outside jobs and queries. No worker is drained while the result is held.
@@ -225,23 +279,24 @@ impl FleetHandle {
         previews
     }
 
-    /// Returns whether launches have failed, and none is under way.
+    /// Returns whether launches of the default pool have failed, and none is under way.
     pub fn is_blocked(&self) -> bool {
-        self.lock().autoscaler.as_ref().is_some_and(|status| status.starting_workers == 0 && !status.problem.is_empty())
+        self.lock().pools.get("").is_some_and(|status| status.starting_workers == 0 && !status.problem.is_empty())
     }
 
-    /// Returns what the autoscaler is doing for work that has no worker, if anything.
-    pub fn describe_wait(&self) -> Option<String> {
+    /// Returns what the autoscaler is doing for work that has no worker in its pool, if anything.
+    pub fn describe_wait(&self, pool: &str) -> Option<String> {
         if let Some(refusal) = self.describe_spending_limit() {
             return Some(format!("waits for a worker, but {refusal}"));
         }
-        let status = self.lock().autoscaler.clone()?;
+        let status = self.lock().pools.get(pool)?.clone();
+        let place = if pool.is_empty() { String::new() } else { format!(" in the pool {pool}") };
         let log = status.failed_launch.as_ref().map(quote_log).unwrap_or_default();
         match (status.starting_workers, status.problem.as_str()) {
             (0, "") => None,
-            (1, "") => Some("waits for a launch: 1 worker is starting".to_owned()),
-            (count, "") => Some(format!("waits for a launch: {count} workers are starting")),
-            (_, problem) => Some(format!("waits for the {} provider to start a worker: {problem}{log}", status.provider)),
+            (1, "") => Some(format!("waits for a launch: 1 worker is starting{place}")),
+            (count, "") => Some(format!("waits for a launch: {count} workers are starting{place}")),
+            (_, problem) => Some(format!("waits for the {} provider to start a worker{place}: {problem}{log}", status.provider)),
         }
     }
 }

@@ -246,7 +246,9 @@ impl CoordinatorMetrics {
     /// Records an event before the scheduler handles it.
     pub fn record_event(&self, event: &SchedulerEvent) {
         match event {
-            SchedulerEvent::WorkerJoined { .. } => drop(self.inner.workers_joined.inc()),
+            SchedulerEvent::WorkerJoined { .. } | SchedulerEvent::WorkerJoinedPool { .. } => {
+                drop(self.inner.workers_joined.inc())
+            }
             SchedulerEvent::JobQueued { job, submitted, .. } => {
                 self.inner.jobs_queued.inc();
                 self.lock_submission_times().insert(job.clone(), *submitted);

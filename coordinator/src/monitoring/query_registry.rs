@@ -96,6 +96,8 @@ pub(crate) struct QueryActivity {
     /// The namespace that the request of an ad-hoc query names.
     pub namespace: String,
     pub origin: Option<ProgramAction>,
+    /// The pool of an ad-hoc query.
+    pub pool: Option<String>,
     pub progress: QueryProgressSnapshot,
     pub waits_for_client: bool,
 }
@@ -168,12 +170,12 @@ impl QueryRegistry {
     /// Returns the queries that are running or have ended since the given time.
     pub(crate) fn list_activity(&self, since_ms: u64) -> Vec<QueryActivity> {
         let describe = |entry: &QueryEntry| {
-            let (job, namespace, origin) = match &entry.owner {
-                QueryOwner::AdHoc(info) => (None, info.requested_namespace.clone(), info.origin.clone()),
-                QueryOwner::Job(job) => (Some(job.clone()), String::new(), None),
+            let (job, namespace, origin, pool) = match &entry.owner {
+                QueryOwner::AdHoc(info) => (None, info.requested_namespace.clone(), info.origin.clone(), info.pool.clone()),
+                QueryOwner::Job(job) => (Some(job.clone()), String::new(), None, None),
             };
             let waits_for_client = entry.wait == Some(QueryWait::Client);
-            QueryActivity { job, namespace, origin, progress: entry.progress.snapshot(), waits_for_client }
+            QueryActivity { job, namespace, origin, pool, progress: entry.progress.snapshot(), waits_for_client }
         };
         let is_recent = |entry: &&QueryEntry| entry.end.as_ref().is_none_or(|(ended_ms, _)| *ended_ms >= since_ms);
         self.lock_entries().iter().filter(is_recent).map(describe).collect()

@@ -276,8 +276,9 @@ async fn start_leading(
     // Use the log directly rather than through the context, which would hang on a stopped log instead of reporting it.
     log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the Raft log")?;
     let epoch = log.read(|jobs| jobs.0.term.0).await?;
-    let pool = options.fleet.autoscale.as_ref().map(|autoscale| &autoscale.file.workers);
-    let (fleet, fleet_inbox) = FleetHandle::new(pool, options.fleet.has_price(), options.fleet.has_hard_budgets);
+    let pools =
+        options.fleet.autoscale.iter().map(|autoscale| (autoscale.pool.clone(), autoscale.file.workers.clone())).collect();
+    let (fleet, fleet_inbox) = FleetHandle::new(pools, options.fleet.has_price(), options.fleet.has_hard_budgets);
     let schema_pool = Arc::new(SchemaPool::new(metrics.schemas(), fleet.clone()));
     let stores = fence_stores(stores, log.leadership());
     let execution = ExecutionContext {
@@ -299,7 +300,9 @@ async fn start_leading(
     };
     let queries = DistributedQueryRunner::start(execution.clone(), connect_to_peer, replication).await?;
     let queries = if options.low_memory_queries { queries.without_hash_joins() } else { queries };
-    queries.scheduler().expect_workers(pool.map_or(0, |pool| pool.max as usize));
+    for (name, pool) in fleet.pools.iter() {
+        queries.scheduler().expect_workers(name, pool.max as usize);
+    }
     if !options.speculation {
         queries.disable_speculation();
     }
@@ -325,7 +328,7 @@ async fn start_leading(
         namespace_weights: Arc::new(options.namespace_weights.clone()),
         checkpoint_interval: options.checkpoint_interval,
         is_durable: !options.state_is_scratch,
-        cluster_id: options.fleet.autoscale.as_ref().and_then(|autoscale| autoscale.file.id.clone()),
+        cluster_id: options.fleet.autoscale.first().and_then(|autoscale| autoscale.file.id.clone()),
         ui_url: options.ui_url.clone(),
         closing: Default::default(),
         scopes: Default::default(),
@@ -334,8 +337,8 @@ async fn start_leading(
     let triggers = Arc::new(TriggerManager::new(context.clone(), options.background.clone()));
     let open_template =
         |autoscale| LaunchTemplate::new(autoscale, options.listen, &options.credentials, options.enrollment.as_ref());
-    let template = options.fleet.autoscale.clone().map(open_template).transpose()?;
-    let fleet = FleetManager::load(context.clone(), fleet_inbox, options.fleet.worker_price, template).await?;
+    let templates = options.fleet.autoscale.iter().cloned().map(open_template).collect::<anyhow::Result<Vec<_>>>()?;
+    let fleet = FleetManager::load(context.clone(), fleet_inbox, options.fleet.worker_price, templates).await?;
     let tasks = resume_jobs(&context, options, Arc::clone(&triggers), fleet, inbox).await?;
     Ok((LeaderServices { context, nodes, triggers, schema_pool }, tasks))
 }

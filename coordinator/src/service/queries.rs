@@ -30,7 +30,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::query_code::enable_python;
+use super::query_code::{enable_python, find_query_pool};
 use super::query_slots::{QuerySlots, QueryTicket};
 use super::statements::{StatementOutcome, StatementRequest, run_statement};
 use crate::access::{Caller, NamespaceRole};
@@ -112,9 +112,10 @@ impl QueryService for QueryServiceImpl {
         caller.require(namespace, NamespaceRole::Analyst)?;
         let enter_namespace = async { tenancy::enter_namespace(&self.context, namespace).await.map_err(internal_status) };
         let context = self.context.serve_as_leader(enter_namespace).await?;
-        let info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
+        let mut info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
         let mut query = DecodedQuery::decode(request.into_inner(), caller.name(), &self.statement_locks)?;
         caller.require(&query.namespace, query.find_needed_role())?;
+        info.pool = find_query_pool(&context, &query.namespace, &query.code);
         let settings = self.context.serve_as_leader(tenancy::find_settings(&context)).await?;
         query.limit_time(settings.max_query_ms);
         self.context.serve_as_leader(async { tenancy::check_spending(&context).await.map_err(quota_status) }).await?;
@@ -154,6 +155,7 @@ impl DecodedQuery {
         code.functions = parse_json("functions", &request.functions)?;
         code.python = parse_json("python section", &request.python)?;
         code.catalog = parse_json("catalog section", &request.catalog)?;
+        code.pool = (!request.pool.is_empty()).then(|| request.pool.clone());
         code.params = parse_json("parameters", &request.params)?;
         let origin = request.origin.as_ref().map(ProgramAction::from_proto);
         let v1::RunQueryRequest { mut sql, max_rows, max_bytes, explain, partitions, now_ns, idempotency_key: key, .. } = request;

@@ -1,4 +1,4 @@
-//! Python user code in ad-hoc queries, under the same permission and placement rules as in jobs.
+//! Pools and Python user code in ad-hoc queries, under the same permission and placement rules as in jobs.
 
 use std::sync::Arc;
 
@@ -6,11 +6,12 @@ use sheaf_cluster_scheduler::id::JobId;
 use sheaf_cluster_scheduler::{WorkerCapabilities, WorkerRequirement};
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::Job;
-use sheaf_model_spec::user_code::{ComputeDevice, UserCodeScope};
+use sheaf_model_spec::user_code::UserCodeScope;
 use sheaf_sql_distributed::DistributedQueryRunner;
 
 use crate::context::CoordinatorContext;
 use crate::event_loop::{LoopHandle, LoopInput};
+use crate::jobs::placement::choose_workers;
 use crate::jobs::submit::list_workers;
 use crate::jobs::validate::user_code::check_job_code;
 
@@ -26,7 +27,18 @@ impl Drop for PythonCallGuard {
     }
 }
 
-/// Lets `runner` call the functions and Python tables of `code`, if it has any and the namespace may run them.
+fn find_requirement(context: &CoordinatorContext, namespace: &str, code: &Job) -> Result<WorkerRequirement, ExecutionError> {
+    choose_workers(context, namespace, code, code.uses_python().then(|| code.python_environment().device))
+}
+
+/// Returns the pool that is scaled for a query. A query with an invalid pool has none, and fails before it runs.
+pub(super) fn find_query_pool(context: &CoordinatorContext, namespace: &str, code: &Job) -> Option<String> {
+    find_requirement(context, namespace, code).ok().map(|requirement| requirement.pool.unwrap_or_default())
+}
+
+/// Restricts `runner` to the pool of `code`.
+///
+/// Also lets it call the functions and Python tables of `code`, if it has any and the namespace may run them.
 pub(super) async fn enable_python(
     context: &CoordinatorContext,
     runner: &mut DistributedQueryRunner,
@@ -34,12 +46,15 @@ pub(super) async fn enable_python(
     query_id: &str,
     code: &Job,
 ) -> Result<Option<PythonCallGuard>, ExecutionError> {
-    if !code.uses_python() {
+    let requirement = find_requirement(context, namespace, code)?;
+    if requirement.python.is_none() {
+        if !requirement.pool_or_default().is_empty() {
+            check_workers(context, &requirement).await?;
+            *runner = runner.with_requirement(requirement);
+        }
         return Ok(None);
     }
     check_job_code(context, code).await?;
-    let needs_gpu = code.python_environment().device == ComputeDevice::Cuda;
-    let requirement = WorkerRequirement { namespace: namespace.to_owned(), needs_gpu };
     check_workers(context, &requirement).await?;
     let mut execution = context.execution.clone();
     execution.user_code.scope = Arc::new(UserCodeScope {
@@ -49,18 +64,28 @@ pub(super) async fn enable_python(
         job_directory: None,
         timeout_seconds: code.python_timeout_seconds(),
     });
-    *runner = runner.with_execution_context(execution).with_requirement(Some(requirement));
+    *runner = runner.with_execution_context(execution).with_requirement(requirement);
     Ok(Some(PythonCallGuard { events: context.events.clone(), query: JobId(query_id.to_owned()) }))
 }
 
-/// Fails if the cluster has workers, but none that may run the code. A job would wait, but a query is interactive.
+/// Fails if the cluster has workers, but none that may run the query. A job would wait, but a query is interactive.
 async fn check_workers(context: &CoordinatorContext, requirement: &WorkerRequirement) -> Result<(), ExecutionError> {
-    let workers = list_workers(context).await.map_err(|status| ExecutionError::internal(status.message()))?;
-    let mut offers = workers.iter().filter_map(|worker| worker.python.clone()).map(WorkerCapabilities::from);
-    if workers.is_empty() || offers.any(|offer| offer.satisfies(requirement)) {
+    let mut workers = list_workers(context).await.map_err(|status| ExecutionError::internal(status.message()))?;
+    let pool = requirement.pool_or_default();
+    // A pool of the cluster file grows from zero, whatever the others have.
+    if context.fleet.pools.contains_key(pool) {
+        workers.retain(|worker| worker.pool == pool);
+    }
+    if workers.is_empty() || workers.iter().any(|worker| WorkerCapabilities::from(worker).satisfies(requirement)) {
         return Ok(());
     }
-    let gpu_flag = if requirement.needs_gpu { " and `--gpus`" } else { "" };
-    let hint = format!("start a worker with `--allow-python={}`{gpu_flag}", requirement.namespace);
+
+    let Some(python) = &requirement.python else {
+        let hint = format!("start one with `--pool {pool}`");
+        return Err(JobError::at("pool", format!("the pool `{pool}` has no worker")).hint(hint).into());
+    };
+    let pool_flag = if pool.is_empty() { String::new() } else { format!("--pool {pool} ") };
+    let gpu_flag = if python.needs_gpu { " and `--gpus`" } else { "" };
+    let hint = format!("start a worker with `{pool_flag}--allow-python={}`{gpu_flag}", python.namespace);
     Err(JobError::at("python", "no worker may run the query's Python code").hint(hint).into())
 }

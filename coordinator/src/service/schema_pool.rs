@@ -208,7 +208,7 @@ impl SchemaPool {
             };
             let mut attempt = tokio::time::timeout(timeout, assign).await.map_err(|_| {
                 Status::aborted(
-                    "this command needs a worker of the coordinator's release, but none is connected; see `sheaf cluster status`",
+                    "this command needs a worker of the coordinator's release, but the default pool has none; see `sheaf cluster status`",
                 )
             })?;
             let worker = self.lock().workers.get(&attempt.worker).map(|worker| worker.scheduler_id);
@@ -234,7 +234,7 @@ impl SchemaPool {
                 return Ok(());
             }
             if start.elapsed() >= timeout || self.fleet.is_blocked() {
-                return self.fleet.describe_wait().map_or(Ok(()), Err);
+                return self.fleet.describe_wait(/* pool */ "").map_or(Ok(()), Err);
             }
         }
     }

@@ -18,9 +18,9 @@ use sheaf_cluster_runtime::broadcast::is_transient_key;
 use sheaf_cluster_runtime::compatibility::{BuildVersions, check_compatibility, qualify_kernel_hash};
 use sheaf_cluster_runtime::hold;
 use sheaf_cluster_runtime::leader::{TERM_CONFIRMED_KEY, not_leader_status};
-use sheaf_cluster_scheduler::SchedulerEvent;
 use sheaf_cluster_scheduler::exchange::{ExchangeEvent, ExchangeMessage};
 use sheaf_cluster_scheduler::id::{Step, WorkerId};
+use sheaf_cluster_scheduler::{SchedulerEvent, WorkerCapabilities};
 use sheaf_data_storage::documents::slice_clamped;
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::convert::{DecodedBlock, DecodedStage, DecodedToken, MissingFieldError};
@@ -241,10 +241,10 @@ impl WorkerService for WorkerServiceImpl {
         request: Request<v1::FollowQueriesRequest>,
     ) -> Result<Response<Self::FollowQueriesStream>, Status> {
         self.context.check_accepting()?;
-        let v1::FollowQueriesRequest { name, threads, memory_bytes, python } = request.into_inner();
+        let v1::FollowQueriesRequest { name, threads, memory_bytes, python, pool } = request.into_inner();
         let scheduler = self.context.queries.scheduler().clone();
         let signals = scheduler.subscribe_signals();
-        let capabilities = python.unwrap_or_default().into();
+        let capabilities = WorkerCapabilities { pool, ..WorkerCapabilities::from(python.unwrap_or_default()) };
         scheduler.add_worker_with_capabilities(&name, QueryWorker { threads, memory: memory_bytes }, capabilities).await;
         let membership = QueryEngineMembership { name, scheduler };
         let signals = tokio_stream::wrappers::BroadcastStream::new(signals).map(move |signal| {

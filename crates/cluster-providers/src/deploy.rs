@@ -248,14 +248,20 @@ impl ManagedCluster {
     }
 
     /// Returns the keys that hold flags, each with a command line of `sheaf` like the one in which they will be used.
-    pub fn list_command_lines(&self) -> [(&'static str, Vec<String>); 2] {
+    pub fn list_command_lines(&self) -> Vec<(String, Vec<String>)> {
         let split = |line: &str| Vec::from_iter(line.split(' ').map(str::to_owned));
         let mut coordinator = split("sheaf coordinator --listen=127.0.0.1:0 --state=. --autoscale=. --pki=.");
         coordinator.extend(split("--tls-ca=. --tls-cert=. --tls-key=."));
         coordinator.extend(self.plan.ui_arguments(Ipv4Addr::LOCALHOST.into(), ".", "."));
         coordinator.extend(self.plan.coordinator_arguments());
-        let worker = self.plan.file.workers.extend_arguments(&split("sheaf worker --join=. --launch=."));
-        [("coordinators.arguments", coordinator), ("workers.arguments", worker)]
+        let worker = split("sheaf worker --join=. --launch=.");
+        let file = &self.plan.file;
+        let mut lines = vec![
+            ("coordinators.arguments".to_owned(), coordinator),
+            ("workers.arguments".to_owned(), file.workers.extend_arguments(&worker)),
+        ];
+        lines.extend(file.pools.iter().map(|(name, pool)| (format!("pools.{name}.arguments"), pool.extend_arguments(&worker))));
+        lines
     }
 
     /// Removes everything that carries the cluster's ID, except for its directory on this machine.

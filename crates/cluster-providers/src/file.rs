@@ -5,12 +5,14 @@
 
 mod aws;
 mod kubernetes;
+mod pools;
 mod sections;
 pub(crate) mod setup;
 mod units;
 mod validate;
 mod values;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ use sheaf_job_spec::file::document::YamlDocument;
 use crate::error::{ProviderError, file_error, require};
 pub use aws::AwsSettings;
 pub use kubernetes::KubernetesSettings;
+pub(crate) use pools::locate_in_pool;
 pub(crate) use sections::has_flag;
 pub use sections::{CommandSettings, CoordinatorGroup, LocalSettings, UiSettings, WorkerPool};
 pub(crate) use values::is_identifier;
@@ -60,8 +63,11 @@ pub struct ClusterFile {
     pub id: Option<String>,
     /// The comma-separated addresses at which workers reach the coordinators.
     pub join: Option<String>,
-    /// The limits and the size of the workers.
+    /// The limits and the size of the workers of the default pool.
     pub workers: WorkerPool,
+    /// The other pools, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) pools: BTreeMap<String, WorkerPool>,
     /// The time without work after which the coordinators stop too.
     #[serde(default, deserialize_with = "units::read_optional_duration", serialize_with = "units::write_duration")]
     pub shutdown_after_idle: Option<Duration>,
@@ -113,9 +119,15 @@ impl ClusterFile {
     fn resolve_paths(&mut self, directory: &Path) {
         if self.provider == ProviderKind::Local {
             self.store.get_or_insert_with(|| ".sheaf".to_owned());
-            if !self.workers.setup.is_empty() || self.workers.python.is_some() {
-                let relative = self.workers.setup_directory.take().unwrap_or_default();
-                self.workers.setup_directory = Some(directory.join(relative));
+            for pool in self.all_pools_mut() {
+                if !pool.setup.is_empty() || pool.python.is_some() {
+                    let relative = pool.setup_directory.take().unwrap_or_default();
+                    pool.setup_directory = Some(directory.join(relative));
+                }
+                let interpreter = pool.python.as_mut().and_then(|python| python.interpreter.as_mut());
+                if let Some(interpreter) = interpreter.filter(|name| name.contains('/')) {
+                    *interpreter = directory.join(interpreter.as_str()).display().to_string();
+                }
             }
         }
         if self.provider == ProviderKind::Command {
@@ -123,10 +135,6 @@ impl ClusterFile {
         }
         for location in self.store.iter_mut().chain(&mut self.allow).filter(|location| !location.contains("://")) {
             *location = directory.join(location.as_str()).components().as_path().display().to_string();
-        }
-        let interpreter = self.workers.python.as_mut().and_then(|python| python.interpreter.as_mut());
-        if let Some(interpreter) = interpreter.filter(|name| self.provider == ProviderKind::Local && name.contains('/')) {
-            *interpreter = directory.join(interpreter.as_str()).display().to_string();
         }
         if let (Some(ui), ProviderKind::Local | ProviderKind::Command) = (&mut self.ui, self.provider) {
             for path in ui.certificate.iter_mut().chain(&mut ui.key) {

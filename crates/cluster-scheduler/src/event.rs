@@ -26,6 +26,16 @@ pub enum SchedulerEvent {
         /// Number of compute threads, which is the worker's weight in shard placement. 0 is treated as 1.
         threads: u32,
     },
+    /// Like [`Self::WorkerJoined`], for a worker of any pool. The pool cannot be announced later, because the worker would
+    /// have joined the stages of the default pool by then.
+    WorkerJoinedPool {
+        /// The worker.
+        worker: WorkerId,
+        /// Its number of compute threads.
+        threads: u32,
+        /// Its pool.
+        pool: String,
+    },
     /// A worker that has just joined has optional features. They do not change while it is connected.
     CapabilitiesAnnounced {
         /// The worker.

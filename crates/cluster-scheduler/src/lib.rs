@@ -41,7 +41,7 @@ mod throughput;
 pub mod usage;
 
 pub use crate::options::SchedulingOptions;
-pub use capabilities::{WorkerCapabilities, WorkerRequirement};
+pub use capabilities::{PythonRequirement, WorkerCapabilities, WorkerRequirement};
 pub use command::SchedulerCommand;
 pub use coverage::{ShardBlock, ShardCoverage};
 pub use event::SchedulerEvent;

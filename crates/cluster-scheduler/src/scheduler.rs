@@ -22,7 +22,7 @@ pub use crate::options::SchedulingOptions;
 use excluded_workers::ExcludedWorkers;
 use partials::PartialShards;
 
-use crate::capabilities::WorkerRequirement;
+use crate::capabilities::{WorkerCapabilities, WorkerRequirement};
 use crate::command::SchedulerCommand;
 use crate::event::SchedulerEvent;
 use crate::id::{FencingToken, JobId, Millis, StageId, Step, Term, WorkerId};
@@ -108,7 +108,8 @@ impl SchedulerStateMachine {
 
     fn dispatch_event(&mut self, event: SchedulerEvent, out: &mut Vec<SchedulerCommand>) {
         match event {
-            SchedulerEvent::WorkerJoined { worker, threads } => self.add_worker(worker, threads, out),
+            SchedulerEvent::WorkerJoined { worker, threads } => self.add_worker(worker, threads, String::new(), out),
+            SchedulerEvent::WorkerJoinedPool { worker, threads, pool } => self.add_worker(worker, threads, pool, out),
             SchedulerEvent::CapabilitiesAnnounced { worker, capabilities } => {
                 self.workers.set_capabilities(worker, capabilities);
                 self.add_to_open_stages(worker, out);
@@ -182,10 +183,11 @@ impl SchedulerStateMachine {
         }
     }
 
-    fn add_worker(&mut self, worker: WorkerId, threads: u32, out: &mut Vec<SchedulerCommand>) {
+    fn add_worker(&mut self, worker: WorkerId, threads: u32, pool: String, out: &mut Vec<SchedulerCommand>) {
         // A worker that reconnects under a known ID has lost its assignments.
         self.handle_worker_loss(worker, "it reconnected", out);
         self.workers.join(worker, threads, self.now);
+        self.workers.set_capabilities(worker, WorkerCapabilities { pool, ..WorkerCapabilities::default() });
         self.add_to_open_stages(worker, out);
     }
 
@@ -209,9 +211,9 @@ impl SchedulerStateMachine {
         self.workers.iter().map(|(worker, _)| worker).collect()
     }
 
-    /// Returns whether a worker has the features that a job requires.
+    /// Returns whether a worker is in the pool of a job, and has the features that it requires.
     fn is_capable(&self, job: &JobId, worker: WorkerId) -> bool {
-        self.requirements.get(job).is_none_or(|requirement| self.workers.satisfies(worker, requirement))
+        self.workers.satisfies(worker, self.requirements.get(job).unwrap_or(&WorkerRequirement::default()))
     }
 
     /// Returns whether a worker is capable of a job and not excluded from it.

@@ -59,6 +59,9 @@ pub struct Job {
     /// Random seed for the split, the feature steps and training.
     #[serde(default)]
     pub seed: u64,
+    /// The pool of workers that runs the job. It never changes a result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     /// Job parameters by name. Types are inferred from the values. `$now` is added when the job is accepted.
     #[serde(default)]
     pub params: BTreeMap<String, JobParam>,
@@ -363,6 +366,7 @@ impl Job {
             version: 1,
             name: name.into(),
             seed: 0,
+            pool: None,
             params: BTreeMap::new(),
             model: None,
             python: None,

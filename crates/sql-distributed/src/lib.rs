@@ -85,7 +85,7 @@ pub struct DistributedQueryRunner {
     execution: ExecutionContext,
     fetcher: BlockFetcher,
     tracker: QueryProgressTracker,
-    requirement: Option<Arc<WorkerRequirement>>,
+    requirement: Arc<WorkerRequirement>,
     claim: ShareClaim,
     replication: ReplicationOptions,
     /// The mode of the first attempt at each query.
@@ -119,7 +119,7 @@ impl DistributedQueryRunner {
             execution,
             fetcher,
             tracker: QueryProgressTracker::default(),
-            requirement: None,
+            requirement: Arc::default(),
             claim: ShareClaim::default(),
             replication,
             initial_mode: MemoryMode::HashJoins,
@@ -149,8 +149,8 @@ impl DistributedQueryRunner {
 
     /// Returns a handle to the same scheduler that runs queries only on workers that satisfy `requirement`. Their
     /// tasks wait while there is no such worker.
-    pub fn with_requirement(&self, requirement: Option<WorkerRequirement>) -> Self {
-        Self { requirement: requirement.map(Arc::new), ..self.clone() }
+    pub fn with_requirement(&self, requirement: WorkerRequirement) -> Self {
+        Self { requirement: Arc::new(requirement), ..self.clone() }
     }
 
     /// Returns a handle to the same scheduler whose queries have this claim to a share of the workers.

@@ -11,7 +11,6 @@ pub(crate) mod skipped_stages;
 mod task_attempts;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -30,7 +29,7 @@ use ballista_scheduler::state::execution_graph::{ExecutionGraphBox, StaticExecut
 use ballista_scheduler::state::execution_stage::ExecutionStage;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
-use sheaf_cluster_scheduler::WorkerCapabilities;
+use sheaf_cluster_scheduler::{WorkerCapabilities, WorkerRequirement};
 use sheaf_data_shards::query::QueryProgress;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::json_store::join;
@@ -98,7 +97,8 @@ pub struct QueryScheduler {
     pub(super) server: SchedulerHandle,
     workers: QueryWorkerRegistry,
     pub(super) placement: Arc<TaskPlacement>,
-    expected_workers: Arc<AtomicUsize>,
+    /// The number of workers to plan for, by pool.
+    expected_workers: Arc<Mutex<BTreeMap<String, usize>>>,
     query_ids: Arc<QueryIdGenerator>,
     queries: QueryDirectory,
     /// The workers that get no tasks for a while after a worker-local failure.
@@ -211,7 +211,7 @@ impl QueryScheduler {
 
     /// Returns whether the worker runs a task or holds unreplicated shuffle data that a query still needs.
     ///
-    /// If all workers are draining, an unfinished query cannot continue anyway, so only the data of finished queries
+    /// If all workers of its pool are draining, an unfinished query cannot continue anyway, so only the data of finished queries
     /// counts.
     async fn is_worker_needed(&self, executor_id: &str) -> bool {
         for job in self.server.state.task_manager.get_running_job_cache().values() {
@@ -220,7 +220,12 @@ impl QueryScheduler {
                 return true;
             }
         }
-        let has_active_worker = self.workers.read().await.values().any(|registered| !registered.draining);
+        let has_active_worker = self
+            .workers
+            .read()
+            .await
+            .iter()
+            .any(|(other, registered)| !registered.draining && self.placement.share_pool(executor_id, other));
         let graphs: Vec<SharedExecutionGraph> = self.lock_unreplicated_queries().values().cloned().collect();
         for graph in graphs {
             let graph = graph.read().await;
@@ -260,19 +265,27 @@ impl QueryScheduler {
         self.losses.subscribe()
     }
 
-    /// Returns the current workers, excluding those that are draining.
-    pub async fn active_workers(&self) -> Vec<QueryWorker> {
-        self.workers.read().await.values().filter(|registered| !registered.draining).map(|registered| registered.worker).collect()
+    /// Returns the current workers of the required pool, excluding those that are draining.
+    pub async fn active_workers(&self, requirement: &WorkerRequirement) -> Vec<QueryWorker> {
+        let workers = self.workers.read().await;
+        let offers = self.placement.lock();
+        let is_in_pool = |id: &str| offers.get(id).is_some_and(|offer| requirement.allows_pool(&offer.capabilities.pool));
+        workers
+            .iter()
+            .filter(|(id, registered)| !registered.draining && is_in_pool(id.as_str()))
+            .map(|(_, registered)| registered.worker)
+            .collect()
     }
 
-    /// Plans queries for this many workers, even while fewer are connected.
-    pub fn expect_workers(&self, count: usize) {
-        self.expected_workers.store(count, Ordering::Relaxed);
+    /// Plans the queries of a pool for this many workers, even while fewer are connected.
+    pub fn expect_workers(&self, pool: &str, count: usize) {
+        self.expected_workers.lock().unwrap_or_else(PoisonError::into_inner).insert(pool.to_owned(), count);
     }
 
-    /// Returns the number of workers to which the cluster may grow during a query, or 0.
-    pub(super) fn expected_workers(&self) -> usize {
-        self.expected_workers.load(Ordering::Relaxed)
+    /// Returns the number of workers to which the required pool may grow during a query, or 0.
+    pub(super) fn expected_workers(&self, requirement: &WorkerRequirement) -> usize {
+        let counts = self.expected_workers.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.get(requirement.pool_or_default()).copied().unwrap_or(0)
     }
 
     /// Subscribes to membership changes.

@@ -20,7 +20,18 @@ impl From<MissingFieldError> for tonic::Status {
 
 impl From<v1::PythonSupport> for WorkerCapabilities {
     fn from(support: v1::PythonSupport) -> Self {
-        Self { runs_all_python: support.all_namespaces, python_namespaces: support.namespaces, gpus: support.gpus }
+        Self {
+            pool: String::new(),
+            runs_all_python: support.all_namespaces,
+            python_namespaces: support.namespaces,
+            gpus: support.gpus,
+        }
+    }
+}
+
+impl From<&v1::WorkerSummary> for WorkerCapabilities {
+    fn from(worker: &v1::WorkerSummary) -> Self {
+        Self { pool: worker.pool.clone(), ..Self::from(worker.python.clone().unwrap_or_default()) }
     }
 }
 

@@ -41,6 +41,7 @@ pub(super) fn format_event(event: &SchedulerEvent) -> String {
         | SchedulerEvent::QuotasChanged { .. }
         | SchedulerEvent::ShortStatementFound { .. }
         | SchedulerEvent::LimitReached { .. }
+        | SchedulerEvent::WorkerJoinedPool { .. }
         | SchedulerEvent::CapabilitiesAnnounced { .. }
         | SchedulerEvent::RequirementSet { .. } => {
             format!("{event:?}")

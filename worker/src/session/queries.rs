@@ -53,6 +53,7 @@ pub struct WorkerQueryService {
     threads: u32,
     memory_bytes: u64,
     python: Option<PythonSupport>,
+    pool: String,
     /// The current registration with the scheduler.
     registration: Arc<Mutex<RegistrationState>>,
     _server: Arc<AbortOnDropHandle<()>>,
@@ -127,7 +128,16 @@ impl WorkerQueryService {
             Err(_) => format!("{host}:{}", address.port()),
         };
         let python = resources.python.support.clone();
-        Ok(Self { executor, address, threads, memory_bytes, python, registration: Arc::default(), _server: server })
+        Ok(Self {
+            executor,
+            address,
+            threads,
+            memory_bytes,
+            python,
+            pool: options.pool.clone(),
+            registration: Arc::default(),
+            _server: server,
+        })
     }
 
     /// Registers with the scheduler and runs query tasks until the future is dropped or the worker drains.
@@ -142,6 +152,7 @@ impl WorkerQueryService {
                 threads: self.threads,
                 memory_bytes: self.memory_bytes,
                 python: self.python.clone(),
+                pool: self.pool.clone(),
             };
             let reason = match client.follow_queries(request).await {
                 Ok(signals) => tokio::select! {

@@ -30,6 +30,8 @@ pub struct AdHocQueryInfo {
     address: String,
     sql: String,
     pub(super) origin: Option<ProgramAction>,
+    /// The pool that is scaled for the query, if any.
+    pub(crate) pool: Option<String>,
 }
 
 impl AdHocQueryInfo {
@@ -43,6 +45,7 @@ impl AdHocQueryInfo {
             address: request.extensions().get::<ConnectionOrigin>().map(|origin| origin.address.clone()).unwrap_or_default(),
             sql: sanitize_for_display(&request.get_ref().sql, MAX_TEXT_CHARS),
             origin: request.get_ref().origin.as_ref().map(ProgramAction::from_proto),
+            pool: None,
         }
     }
 }
@@ -60,6 +63,7 @@ pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary>
         _ if entry.end.is_some() => "",
         Some(QueryWait::Slot) => "waiting for a query slot of its namespace",
         Some(QueryWait::Client) => "waiting for its client to read the rows",
+        None if progress.waits_for_worker && progress.has_other_pools => "waiting for a worker of its pool",
         None if progress.waits_for_worker => "waiting for a worker",
         None if progress.waits_for_slot() => WAITING_FOR_SLOT,
         None => "",

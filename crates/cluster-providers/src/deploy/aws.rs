@@ -134,7 +134,9 @@ impl ClusterDeployer for AwsDeployer {
             "`sheaf cluster up` creates `aws.bundle` and `aws.bundle_sha256`; remove them from the file",
         )?;
         coordinators::format_options(plan)?;
-        check_worker_data(&plan.file, &plan.locations())?;
+        for (pool, file) in plan.file.split_pools() {
+            check_worker_data(&file, &plan.locations()).map_err(|error| crate::file::locate_in_pool(&pool, error))?;
+        }
         policies::check_policies(plan)?;
         network::check_clients(&aws.clients)
     }

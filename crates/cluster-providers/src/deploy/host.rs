@@ -75,8 +75,10 @@ fn format_autoscale_file(plan: &ClusterPlan) -> Result<String, ProviderError> {
     file.join = Some(format_address(plan));
     let ip = listen_address(plan).ip();
     // With TLS, a worker would listen on all addresses.
-    if ip.is_loopback() && !file.workers.arguments.iter().any(|argument| argument.starts_with("--listen")) {
-        file.workers.arguments.push(format!("--listen={}", SocketAddr::new(ip, 0)));
+    for pool in file.all_pools_mut() {
+        if ip.is_loopback() && !pool.arguments.iter().any(|argument| argument.starts_with("--listen")) {
+            pool.arguments.push(format!("--listen={}", SocketAddr::new(ip, 0)));
+        }
     }
     Ok(serde_json::to_string_pretty(&file)?)
 }

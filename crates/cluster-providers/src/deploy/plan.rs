@@ -128,25 +128,38 @@ impl ClusterPlan {
 
     /// Describes the number of workers, each of which is one of `machines`.
     pub(super) fn describe_workers(&self, machines: &str) -> String {
-        format!("workers: {} to {} {machines}", self.file.workers.min, self.file.workers.max)
+        let mut parts = vec![format!("workers: {} to {} {machines}", self.file.workers.min, self.file.workers.max)];
+        for (name, pool) in &self.file.pools {
+            let types = if pool.types.is_empty() { "workers".to_owned() } else { pool.types.join(" or ") };
+            parts.push(format!("pool {name}: {} to {} {types}", pool.min, pool.max));
+        }
+        parts.join("; ")
     }
 
     pub(super) fn highest_hourly_cost(&self) -> Result<f64, Vec<&'static str>> {
-        let ClusterFile { provider, workers, coordinators, .. } = &self.file;
+        let ClusterFile { provider, coordinators, .. } = &self.file;
         let mut missing_keys = Vec::new();
         let mut get_price = |key: &'static str, price: Option<f64>, is_needed: bool| {
-            if is_needed && price.is_none() {
+            if is_needed && price.is_none() && !missing_keys.contains(&key) {
                 missing_keys.push(key);
             }
             price.unwrap_or(0.0)
         };
-        let mut worker = get_price("workers.price_per_hour", workers.price_per_hour, *provider != ProviderKind::Local);
-        if workers.spot && workers.on_demand_fallback {
-            worker = worker.max(get_price("workers.on_demand_price_per_hour", workers.on_demand_price_per_hour, true));
+        let mut workers = 0.0;
+        for (index, pool) in self.file.all_pools().enumerate() {
+            let [key, on_demand_key] = match index {
+                0 => ["workers.price_per_hour", "workers.on_demand_price_per_hour"],
+                _ => ["pools.*.price_per_hour", "pools.*.on_demand_price_per_hour"],
+            };
+            let mut price = get_price(key, pool.price_per_hour, *provider != ProviderKind::Local);
+            if pool.spot && pool.on_demand_fallback {
+                price = price.max(get_price(on_demand_key, pool.on_demand_price_per_hour, true));
+            }
+            workers += price * f64::from(pool.max);
         }
         let is_rented = matches!(provider, ProviderKind::Aws | ProviderKind::Kubernetes);
         let coordinator = get_price("coordinators.price_per_hour", coordinators.price_per_hour, is_rented);
-        let total = worker * f64::from(workers.max) + coordinator * coordinators.count as f64;
+        let total = workers + coordinator * coordinators.count as f64;
         if missing_keys.is_empty() { Ok(total) } else { Err(missing_keys) }
     }
 }

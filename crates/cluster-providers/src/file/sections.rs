@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use super::units::{read_duration, read_optional_duration, read_optional_size, read_present, read_variables, write_duration};
 
-/// The section `workers`.
+/// The section `workers`, or an entry of `pools`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, expecting = "a map with keys such as `max`")]
 pub struct WorkerPool {
@@ -45,6 +46,18 @@ pub struct WorkerPool {
     pub(crate) setup_directory: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "read_present")]
     pub(crate) python: Option<PythonSettings>,
+    /// The number of GPUs of a worker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gpus: Option<u32>,
+    /// The replacement of `aws.image` or `kubernetes.image`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) image: Option<String>,
+    /// The replacement of `aws.disk_gib`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk_gib: Option<u32>,
+    /// Fields to merge into the `PodSpec` after `kubernetes.worker_pod`.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub(crate) pod: Map<String, Value>,
     /// EC2 instance types, in order of preference.
     pub(crate) types: Vec<String>,
     pub(crate) spot: bool,
@@ -70,6 +83,10 @@ impl Default for WorkerPool {
             setup: Vec::new(),
             setup_directory: None,
             python: None,
+            gpus: None,
+            image: None,
+            disk_gib: None,
+            pod: Map::new(),
             types: Vec::new(),
             spot: false,
             on_demand_fallback: true,
@@ -91,7 +108,24 @@ impl WorkerPool {
         if self.python.is_some() && !has_flag(&self.arguments, "--allow-python") {
             arguments.push("--allow-python".to_owned());
         }
+        if let Some(count) = self.gpus.filter(|_| !has_flag(&self.arguments, "--gpus")) {
+            let devices: Vec<String> = (0..count).map(|device| device.to_string()).collect();
+            arguments.push(format!("--gpus={}", devices.join(",")));
+        }
         arguments
+    }
+
+    /// Returns whether the workers have GPUs.
+    pub fn has_gpus(&self) -> bool {
+        self.gpus.is_some() || has_flag(&self.arguments, "--gpus")
+    }
+
+    /// Returns whether the workers run the Python code of a namespace.
+    pub fn allows_python(&self, namespace: &str) -> bool {
+        self.extend_arguments(&[]).iter().any(|argument| match argument.strip_prefix("--allow-python=") {
+            Some(namespaces) => namespaces.split(',').any(|allowed| allowed == namespace || allowed == "*"),
+            None => argument == "--allow-python",
+        })
     }
 }
 

@@ -2,11 +2,41 @@
 
 use super::aws::check_aws;
 use super::kubernetes::check_kubernetes;
+use super::pools::locate_in_pool;
+use super::sections::has_flag;
 use super::values::{check_identifier, is_identifier};
 use super::{AwsSettings, ClusterFile, CommandSettings, KubernetesSettings, LocalSettings, ProviderKind, WorkerPool};
 use crate::error::{ProviderError, ensure};
 
 pub(super) fn check_file(file: &ClusterFile) -> Result<(), ProviderError> {
+    for (name, pool) in &file.pools {
+        check_identifier("pools", name, 24)?;
+        ensure(name != "default", "`workers` is the default pool; give `pools.default` another name")?;
+        ensure(
+            pool.monthly_spending_limit.is_none(),
+            format!("`workers.monthly_spending_limit` covers all pools; remove the key from `pools.{name}`"),
+        )?;
+    }
+    ensure(
+        file.all_pools().all(|pool| !has_flag(&pool.arguments, "--pool")),
+        "the `arguments` of workers must not contain --pool; define the pool in `pools`",
+    )?;
+    // Budgets would not count a pool without a price.
+    ensure(
+        file.all_pools().all(|pool| pool.price_per_hour.is_some() == file.workers.price_per_hour.is_some()),
+        "set `price_per_hour` in `workers` and in every pool, or in none of them",
+    )?;
+    file.split_pools()
+        .iter()
+        .try_for_each(|(name, file)| check_single_pool(file).map_err(|error| locate_in_pool(name, error)))?;
+    // The coordinators need this image even if every pool has its own.
+    ensure(
+        file.provider != ProviderKind::Kubernetes || !file.kubernetes.image.is_empty(),
+        "set `kubernetes.image` to a container image of this version of Sheaf",
+    )
+}
+
+fn check_single_pool(file: &ClusterFile) -> Result<(), ProviderError> {
     file.name.iter().try_for_each(|name| check_identifier("name", name, 24))?;
     file.id.iter().try_for_each(|id| check_identifier("id", id, 40))?;
     check_workers(&file.workers)?;
@@ -34,6 +64,13 @@ fn check_workers(workers: &WorkerPool) -> Result<(), ProviderError> {
     ensure(workers.min <= workers.max, format!("`workers.min` is {}, but `workers.max` is only {}", workers.min, workers.max))?;
     ensure(workers.threads != Some(0), "`workers.threads` must be at least 1")?;
     ensure(workers.memory.is_none_or(|bytes| bytes >= 1 << 20), "`workers.memory` is below 1MiB; write a unit, as in 8GiB")?;
+    if let Some(count) = workers.gpus {
+        ensure((1..=64).contains(&count), format!("`workers.gpus` is {count}; use a number from 1 to 64, or remove the key"))?;
+        ensure(
+            has_flag(&workers.extend_arguments(&[]), "--allow-python"),
+            "`workers.gpus` requires `workers.python`, because only Python code uses GPUs",
+        )?;
+    }
     if let Some(limit) = workers.monthly_spending_limit {
         ensure(limit > 0.0, format!("`workers.monthly_spending_limit` is {limit}; use a positive amount, or remove the key"))?;
         ensure(
@@ -82,7 +119,11 @@ fn check_foreign_keys(file: &ClusterFile) -> Result<(), ProviderError> {
         ("coordinators.type", ProviderKind::Aws, file.coordinators.instance_type.is_some()),
         ("workers.types", ProviderKind::Aws, !file.workers.types.is_empty()),
         ("workers.spot", ProviderKind::Aws, file.workers.spot),
+        ("workers.disk_gib", ProviderKind::Aws, file.workers.disk_gib.is_some()),
+        ("workers.pod", ProviderKind::Kubernetes, !file.workers.pod.is_empty()),
     ];
+    // For those two providers, splitting the file has moved the image.
+    ensure(file.workers.image.is_none(), "`workers.image` applies only to `provider: aws` and `provider: kubernetes`")?;
     for (key, owner, is_set) in keys {
         ensure(!is_set || owner == file.provider, format!("`{key}` applies only to `provider: {}`", owner.name()))?;
     }

@@ -10,6 +10,7 @@ use crate::provider::{CLUSTER_TAG, LAUNCH_TAG, WORKER_PORT, WorkerLaunch};
 const USER_ID: u32 = 10001;
 pub(super) const CONTAINER_NAME: &str = "sheaf";
 const DISK_RESOURCE: &str = "ephemeral-storage";
+const GPU_RESOURCE: &str = "nvidia.com/gpu";
 /// The disk for spills, shuffles and Python packages. It is the most that GKE Autopilot gives an ordinary pod.
 const DEFAULT_DISK_REQUEST: &str = "10Gi";
 
@@ -108,16 +109,20 @@ pub(crate) fn build_worker_pod(file: &ClusterFile, name: &str, launch: &WorkerLa
     let token = launch.join_token()?;
     // The limit leaves room for the memory that a worker's budget does not count.
     let memory = file.workers.memory.map(|bytes| format!("{}Mi", (bytes >> 20) * 5 / 4));
-    let container = json!({
+    let mut container = json!({
         "command": command,
         "args": arguments,
         "env": [{"name": "SHEAF_JOIN_TOKEN", "value": token}, {"name": "SHEAF_PYTHON_CACHE", "value": "/tmp/python"}],
         "ports": [{"name": "rows", "containerPort": WORKER_PORT}],
         "resources": {"requests": {"cpu": file.workers.threads, "memory": memory}, "limits": {"memory": memory}},
     });
+    if let Some(count) = file.workers.gpus {
+        container["resources"]["limits"][GPU_RESOURCE] = json!(count);
+    }
     let mut spec =
         build_pod_spec(&file.kubernetes, container, json!({"restartPolicy": "Never", "automountServiceAccountToken": false}));
     merge(&mut spec, Value::Object(file.kubernetes.worker_pod.clone()));
+    merge(&mut spec, Value::Object(file.workers.pod.clone()));
     let labels = json!({"app.kubernetes.io/name": "sheaf-worker", CLUSTER_TAG: file.id, LAUNCH_TAG: launch.id});
     let metadata = build_metadata(&file.kubernetes, json!({"name": name, "labels": labels}));
     Ok(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))

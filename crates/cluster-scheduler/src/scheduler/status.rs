@@ -61,10 +61,11 @@ impl SchedulerStateMachine {
     pub fn wait_reason(&self, job: &JobId) -> Option<WaitReason> {
         self.jobs.wait_reason(job, self.options.max_running_jobs).or_else(|| {
             let is_available = |worker| self.workers.weight(worker).is_some() && self.is_capable(job, worker);
-            if let Some(requirement) = self.requirement(job)
-                && !self.all_workers().into_iter().any(is_available)
-            {
-                return Some(WaitReason::NoCapableWorker(requirement.clone()));
+            // A job without a requirement mentions its pool only if the workers of other pools are of no use to it.
+            let is_restricted = self.requirements.contains_key(job)
+                || (self.jobs.is_running(job) && self.workers.iter().any(|(worker, _)| !self.is_capable(job, worker)));
+            if is_restricted && !self.all_workers().into_iter().any(is_available) {
+                return Some(WaitReason::NoCapableWorker(self.requirement(job).cloned().unwrap_or_default()));
             }
             let number = |number| StageId { job: job.clone(), number };
             let mut stages = self.stages.range(number(0)..=number(u32::MAX));

@@ -33,6 +33,7 @@ pub const JOB: MapGrammar = MapGrammar {
         "publish",
         "predict",
         "write",
+        "pool",
     ],
     hidden: &["shard_rows"],
     reserved: &[],

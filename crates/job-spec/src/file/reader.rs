@@ -92,6 +92,8 @@ pub struct JobFileReader<'s> {
     pub dialect: SqlDialect,
     /// Whether the job has a `forecast` section, which extends the grammar of others.
     pub is_forecast: bool,
+    /// The first pool that the job, a function or a table has named.
+    pub pool: Option<String>,
     /// The errors found so far.
     pub diagnostics: Vec<JobDiagnostic>,
     /// Notes that do not prevent the job from running, such as the use of an alias.
@@ -110,6 +112,7 @@ impl<'s> JobFileReader<'s> {
             params: ParamScope::default(),
             dialect: SqlDialect::default(),
             is_forecast: false,
+            pool: None,
             diagnostics: Vec::new(),
             notes: Vec::new(),
             spans: SpanMap::default(),

@@ -197,8 +197,8 @@ impl DistributedQueryRunner {
 
     /// Creates a session whose tasks run only on the workers that satisfy this handle's requirement.
     pub(crate) fn create_session(&self, mut config: SessionConfig, now_ns: i64) -> SessionContext {
-        if let Some(requirement) = &self.requirement {
-            config.set_extension(Arc::clone(requirement));
+        config.set_extension(Arc::clone(&self.requirement));
+        if self.requirement.python.is_some() {
             config = config.set_bool("sheaf.uses_python", true);
         }
         let mut settings = config::query_settings(&config);
@@ -264,20 +264,27 @@ impl DistributedQueryRunner {
         let plan = Arc::new(ShardsExec::new(bucketed.map_err(|e| to_data_error(&e))?, writer));
 
         // Python code may be slow or paid for, so its results are never left to be computed again.
-        let replicate_after = if self.requirement.is_some() { Duration::ZERO } else { self.replication.delay };
+        let replicate_after = if self.requirement.python.is_some() { Duration::ZERO } else { self.replication.delay };
         let mut query = self.scheduler.submit(QueryKind::Job, context, plan, &self.tracker, replicate_after).await?;
         query.wait(report).await?;
         if reuses_shuffle { Ok(None) } else { query.final_stage_input_rows().await.map(Some) }
     }
 
-    /// Waits until at least one worker is available, and returns the workers to plan for.
+    /// Waits until at least one worker of the query's pool is available, and returns the workers to plan for.
     pub(crate) async fn wait_for_workers(&self, report: &mut (impl FnMut(QueryProgress) + Send)) -> Vec<QueryWorker> {
         let mut changes = self.scheduler.subscribe_membership();
         loop {
-            let workers = self.scheduler.active_workers().await;
+            let workers = self.scheduler.active_workers(&self.requirement).await;
+            let has_other_pools = self.scheduler.placement.has_other_pools(&self.requirement);
             self.tracker.lock().waits_for_worker = workers.is_empty();
+            self.tracker.lock().has_other_pools = has_other_pools;
             if !workers.is_empty() {
-                return workers.iter().copied().cycle().take(workers.len().max(self.scheduler.expected_workers())).collect();
+                return workers
+                    .iter()
+                    .copied()
+                    .cycle()
+                    .take(workers.len().max(self.scheduler.expected_workers(&self.requirement)))
+                    .collect();
             }
             report(QueryProgress::default());
             // The channel cannot close while `self` holds the scheduler. The timeout makes the loop report progress
@@ -324,7 +331,7 @@ impl DistributedQueryRunner {
     /// Returns the mode in which a query that ran out of memory is run again. Returns `error` if another run cannot help.
     pub(crate) async fn retry_mode(&self, mode: MemoryMode, error: DataError) -> Result<MemoryMode, DataError> {
         let DataError::Memory { message, .. } = &error else { return Err(error) };
-        let next_mode = mode.fall_back(&self.scheduler.active_workers().await, message);
+        let next_mode = mode.fall_back(&self.scheduler.active_workers(&self.requirement).await, message);
         next_mode.ok_or(error)
     }
 }

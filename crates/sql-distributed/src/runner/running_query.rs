@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use ballista_core::serde::scheduler::PartitionLocation;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
+use sheaf_cluster_scheduler::WorkerRequirement;
 use sheaf_data_shards::query::QueryProgress;
 use sheaf_data_storage::error::DataError;
 use sheaf_sql_core::blocking::run_blocking;
@@ -71,9 +72,14 @@ impl QueryScheduler {
 }
 
 impl Submission {
+    fn requirement(&self) -> Arc<WorkerRequirement> {
+        self.context.copied_config().get_extension::<WorkerRequirement>().unwrap_or_default()
+    }
+
     async fn start(&self, may_run_uncut: bool) -> Result<QueryAttempt, DataError> {
         self.tracker.lock().losses.check()?;
-        let workers = self.scheduler.active_workers().await;
+        let requirement = self.requirement();
+        let workers = self.scheduler.active_workers(&requirement).await;
         let mut config = self.context.copied_config();
         let mut settings = query_settings(&config);
         settings.min_slots = run_blocking(|| count_scan_slots(&self.plan, &workers)).map_err(convert_planning_error)?;
@@ -82,7 +88,7 @@ impl Submission {
 
         if let [worker] = workers.as_slice()
             && self.losses == 0
-            && self.scheduler.expected_workers() <= 1
+            && self.scheduler.expected_workers(&requirement) <= 1
         {
             let fits = || uncut::fits_worker(&self.plan, config.options(), *worker).map_err(convert_planning_error);
             settings.uncut = may_run_uncut && may_combine && run_blocking(fits)?;
@@ -116,6 +122,7 @@ impl RunningQuery {
         mut progress: impl FnMut(QueryProgress) + Send,
     ) -> Result<Vec<PartitionLocation>, DataError> {
         let deadline = Instant::now() + MAX_UNCUT_TIME;
+        let requirement = self.submission.requirement();
         loop {
             let is_uncut = self.attempt.settings.uncut;
             let may_replicate = !self.attempt.settings.replica_dir.is_empty();
@@ -138,7 +145,7 @@ impl RunningQuery {
                     self.submission.losses += 1;
                     "a worker was lost".to_owned()
                 }
-                () = wait_for_more_workers(&self.submission.scheduler, deadline), if is_uncut => "workers have joined".to_owned(),
+                () = wait_for_more_workers(&self.submission.scheduler, &requirement, deadline), if is_uncut => "workers have joined".to_owned(),
             };
             if self.submission.losses == MAX_LOSSES {
                 return Err(DataError::internal("query", format!("workers were lost during each of {MAX_LOSSES} attempts")));
@@ -155,10 +162,10 @@ impl RunningQuery {
     }
 }
 
-/// Returns once the deadline has passed and there are several workers.
-async fn wait_for_more_workers(scheduler: &QueryScheduler, deadline: Instant) {
+/// Returns once the deadline has passed and the query's pool has several workers.
+async fn wait_for_more_workers(scheduler: &QueryScheduler, requirement: &WorkerRequirement, deadline: Instant) {
     tokio::time::sleep_until(deadline.into()).await;
-    while scheduler.active_workers().await.len() < 2 {
+    while scheduler.active_workers(requirement).await.len() < 2 {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

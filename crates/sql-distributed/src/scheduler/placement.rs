@@ -1,6 +1,6 @@
 //! Task placement: gives a worker's free slots to the queries that [fair sharing](sheaf_cluster_scheduler::fair_share) chooses.
 //!
-//! The tasks of a job with Python code go only to workers that may run it. A query's requirement is an extension of its
+//! Tasks go only to workers of their pool that may run their Python code. A query's requirement is an extension of its
 //! session configuration, so it exists before the first task does. The policy also keeps queries that may crash workers
 //! apart, and gives stragglers to idle workers.
 
@@ -54,11 +54,25 @@ impl TaskPlacement {
     pub(crate) fn satisfies(&self, executor_id: &str, requirement: &WorkerRequirement) -> bool {
         self.lock().get(executor_id).is_some_and(|offer| offer.capabilities.satisfies(requirement))
     }
+
+    /// Returns whether a worker is connected whose pool is not the required one.
+    pub(crate) fn has_other_pools(&self, requirement: &WorkerRequirement) -> bool {
+        self.lock().values().any(|offer| !requirement.allows_pool(&offer.capabilities.pool))
+    }
+
+    /// Returns whether two workers are in the same pool.
+    pub(crate) fn share_pool(&self, first: &str, second: &str) -> bool {
+        let offers = self.lock();
+        offers
+            .get(first)
+            .zip(offers.get(second))
+            .is_some_and(|(first, second)| first.capabilities.pool == second.capabilities.pool)
+    }
 }
 
-/// Returns the requirement of a running query, if it has one.
-pub(crate) async fn find_requirement(query: &JobInfoCache) -> Option<Arc<WorkerRequirement>> {
-    query.execution_graph.read().await.session_config().get_extension::<WorkerRequirement>()
+/// Returns the requirement of a running query.
+pub(crate) async fn find_requirement(query: &JobInfoCache) -> Arc<WorkerRequirement> {
+    query.execution_graph.read().await.session_config().get_extension::<WorkerRequirement>().unwrap_or_default()
 }
 
 #[async_trait]
@@ -78,7 +92,8 @@ impl DistributionPolicy for TaskPlacement {
             let Some(slots) = slots.filter(|_| budget.vcores > 0 && !running_jobs.is_empty()) else { continue };
             let mut queries = Vec::new();
             for (id, query) in select_harmless_queries(&running_jobs, &budget.executor_id).await {
-                if find_requirement(query).await.is_none_or(|requirement| self.satisfies(&budget.executor_id, &requirement)) {
+                let requirement = find_requirement(query).await;
+                if self.satisfies(&budget.executor_id, &requirement) {
                     queries.push((id, query));
                 }
             }
@@ -86,7 +101,7 @@ impl DistributionPolicy for TaskPlacement {
 
             let regular_slots = budget.vcores.saturating_sub(count_spare_slots(slots));
             if bound.is_empty() && regular_slots > 0 && !self.is_speculation_disabled.load(Ordering::Relaxed) {
-                tasks.extend(bind_straggler(&budget.executor_id, regular_slots, &running_jobs).await);
+                tasks.extend(bind_straggler(self, &budget.executor_id, regular_slots, &running_jobs).await);
             }
             tasks.extend(bound);
         }
@@ -129,14 +144,20 @@ async fn select_harmless_queries<'a>(
 }
 
 /// Gives an idle worker a second attempt of a straggler. Python code is left out, because it has its own timeouts.
-async fn bind_straggler(executor_id: &str, slots: u32, queries: &HashMap<JobId, JobInfoCache>) -> Option<BoundTask> {
+async fn bind_straggler(
+    placement: &TaskPlacement,
+    executor_id: &str,
+    slots: u32,
+    queries: &HashMap<JobId, JobInfoCache>,
+) -> Option<BoundTask> {
     for query in queries.values() {
         if has_task_on(query, executor_id).await {
             return None;
         }
     }
     for query in queries.values() {
-        if find_requirement(query).await.is_some() {
+        let requirement = find_requirement(query).await;
+        if requirement.python.is_some() || !placement.satisfies(executor_id, &requirement) {
             continue;
         }
         let mut graph = query.execution_graph.write().await;

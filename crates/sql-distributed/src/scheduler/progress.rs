@@ -27,6 +27,8 @@ pub struct QueryProgressTracker(Arc<Mutex<QueryProgressSnapshot>>);
 pub struct QueryProgressSnapshot {
     /// Whether the query is waiting for a worker before it can be planned.
     pub waits_for_worker: bool,
+    /// Whether workers outside its pool were connected when it last looked for one.
+    pub has_other_pools: bool,
     /// The stages of the latest attempt. Each comes after the stages that it reads from.
     pub stages: Vec<QueryStageProgress>,
     /// A line for each lost or speculative task, in order.

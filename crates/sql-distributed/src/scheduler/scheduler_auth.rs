@@ -97,15 +97,21 @@ impl GuardedScheduler {
     /// Returns the workers that may repeat the failed tasks among `statuses`, or `None` if all may.
     async fn find_substitutes(
         &self,
+        executor_id: &str,
         workers: &BTreeMap<String, RegisteredWorker>,
         statuses: &[TaskStatus],
     ) -> Option<BTreeMap<String, RegisteredWorker>> {
         let mut substitutes: Option<BTreeMap<String, RegisteredWorker>> = None;
+        // An excluded worker gets tasks again if its pool has no other worker.
+        if !self.excluded.reasons().is_empty() {
+            substitutes.insert(workers.clone()).retain(|worker, _| self.placement.share_pool(executor_id, worker));
+        }
         let queries = self.server.state.task_manager.get_running_job_cache();
         for (id, query) in queries.iter() {
             let has_failed =
                 statuses.iter().any(|task| task.job_id == id.as_str() && matches!(task.status, Some(Status::Failed(_))));
-            if has_failed && let Some(requirement) = find_requirement(query).await {
+            if has_failed {
+                let requirement = find_requirement(query).await;
                 substitutes
                     .get_or_insert_with(|| workers.clone())
                     .retain(|worker, _| self.placement.satisfies(worker, &requirement));
@@ -204,7 +210,7 @@ impl SchedulerGrpc for GuardedScheduler {
             )));
         };
         request.get_mut().task_status = self.admit_reports(std::mem::take(&mut request.get_mut().task_status)).await;
-        let substitutes = self.find_substitutes(&workers, &request.get_ref().task_status).await;
+        let substitutes = self.find_substitutes(&executor_id, &workers, &request.get_ref().task_status).await;
         let candidates = substitutes.as_ref().unwrap_or(&*workers);
         let is_eligible = self.excluded.process_task_statuses(&executor_id, candidates, &mut request.get_mut().task_status);
         // Reporting no free cores keeps the scheduler from assigning tasks, while it still accepts the results.

@@ -69,22 +69,26 @@ pub(super) async fn list_disk_keys(
     };
 
     // The default image is public, and so not encrypted.
-    if aws.image.is_none() {
-        return Ok(keys);
-    }
-    let image = describe_image(client, aws).await?;
-    let snapshots = image.list_encrypted_snapshots();
-    if snapshots.is_empty() {
-        return Ok(keys);
-    }
-    let request = AwsRequest::ec2("DescribeSnapshots").with_list("SnapshotId", &snapshots);
-    keys.extend(accept_keys(client.describe(&request).await, |reason| {
-        progress(&format!(
-            "warning: the key of `aws.image` is unknown; if it is customer managed, allow its use with `aws.policies`: {reason}"
-        ));
-    })?);
-    if plan.file.workers.spot {
-        progress("note: `aws.image` is encrypted; if its key is customer managed, grant it to the role AWSServiceRoleForEC2Spot");
+    for (_, file) in &plan.file.split_pools() {
+        if file.aws.image.is_none() {
+            continue;
+        }
+        let image = describe_image(client, &file.aws).await?;
+        let snapshots = image.list_encrypted_snapshots();
+        if snapshots.is_empty() {
+            continue;
+        }
+        let request = AwsRequest::ec2("DescribeSnapshots").with_list("SnapshotId", &snapshots);
+        keys.extend(accept_keys(client.describe(&request).await, |reason| {
+            progress(&format!(
+                "warning: the key of `aws.image` is unknown; if it is customer managed, allow its use with `aws.policies`: {reason}"
+            ));
+        })?);
+        if file.workers.spot {
+            progress(
+                "note: `aws.image` is encrypted; if its key is customer managed, grant it to the role AWSServiceRoleForEC2Spot",
+            );
+        }
     }
     keys.sort();
     keys.dedup();

@@ -9,6 +9,7 @@ use crate::aws::api::{AwsClient, AwsRequest, ItemSet};
 use crate::aws::instances::{MachineImage, describe_image};
 use crate::deploy::plan::ClusterPlan;
 use crate::error::{ProviderError, ensure};
+use crate::file::{AwsSettings, ClusterFile, locate_in_pool};
 
 /// Parts of the names of public images, with their glibc. On any other image, the first boot finds a mismatch.
 const IMAGE_GLIBC: [(&str, GlibcVersion); 12] = [
@@ -109,35 +110,72 @@ fn check_program(plan: &ClusterPlan, image: &MachineImage) -> Result<(), Provide
     )
 }
 
-pub(super) async fn check_machines(client: &AwsClient, plan: &ClusterPlan) -> Result<MachineImage, ProviderError> {
-    let file = &plan.file;
-    let image = find_image(client, plan).await?;
-    check_program(plan, &image)?;
+fn check_disk(settings: &AwsSettings, key: &str, image: &MachineImage) -> Result<(), ProviderError> {
     ensure(
-        file.aws.disk_size() >= image.root_size(),
-        format!("the image {} needs a larger disk; set `aws.disk_gib` to at least {}", image.image_id, image.root_size()),
-    )?;
+        settings.disk_size() >= image.root_size(),
+        format!("the image {} needs a larger disk; set `{key}` to at least {}", image.image_id, image.root_size()),
+    )
+}
 
-    let mut types = vec![("coordinators.type", coordinator_type(plan), None)];
-    types.extend(file.workers.types.iter().map(|name| ("workers.types", name.as_str(), file.workers.memory)));
-    for (key, name, memory) in types {
-        let info = describe_type(client, key, name).await?;
+async fn check_type(
+    client: &AwsClient,
+    key: &str,
+    name: &str,
+    memory: Option<u64>,
+    image: &MachineImage,
+) -> Result<(), ProviderError> {
+    let info = describe_type(client, key, name).await?;
+    ensure(
+        info.architecture() == image.architecture,
+        format!(
+            "`{key}`: {name} has an {} processor; choose a type for {}, like the image",
+            info.architecture(),
+            image.architecture
+        ),
+    )?;
+    let mebibytes = info.memory_info.mebibytes;
+    ensure(
+        memory.is_none_or(|bytes| bytes <= mebibytes << 20),
+        format!("`{key}`: {name} has only {mebibytes} MiB; choose a larger type, or lower `workers.memory`"),
+    )
+}
+
+/// Checks the machines of the pool that `file` was split for. `shared_image` is that of the coordinators.
+async fn check_pool(
+    client: &AwsClient,
+    plan: &ClusterPlan,
+    file: &ClusterFile,
+    shared_image: &MachineImage,
+) -> Result<(), ProviderError> {
+    let own_image = if file.aws.image == plan.file.aws.image { None } else { Some(describe_image(client, &file.aws).await?) };
+    if let Some(image) = &own_image {
         ensure(
-            info.architecture() == image.architecture,
+            image.architecture == shared_image.architecture,
             format!(
-                "`{key}`: {name} has an {} processor; choose a type for {}, like the image",
-                info.architecture(),
-                image.architecture
+                "`workers.image` is for {}; choose one for {}, like the coordinators'",
+                image.architecture, shared_image.architecture
             ),
         )?;
-        let mebibytes = info.memory_info.mebibytes;
-        ensure(
-            memory.is_none_or(|bytes| bytes <= mebibytes << 20),
-            format!("`{key}`: {name} has only {mebibytes} MiB; choose a larger type, or lower `workers.memory`"),
-        )?;
+        check_program(plan, image)?;
+    }
+    let image = own_image.as_ref().unwrap_or(shared_image);
+    check_disk(&file.aws, "workers.disk_gib", image)?;
+    for name in &file.workers.types {
+        check_type(client, "workers.types", name, file.workers.memory, image).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn check_machines(client: &AwsClient, plan: &ClusterPlan) -> Result<MachineImage, ProviderError> {
+    let image = find_image(client, plan).await?;
+    check_program(plan, &image)?;
+    check_disk(&plan.file.aws, "aws.disk_gib", &image)?;
+    check_type(client, "coordinators.type", coordinator_type(plan), None, &image).await?;
+    for (pool, file) in &plan.file.split_pools() {
+        Box::pin(check_pool(client, plan, file, &image)).await.map_err(|error| locate_in_pool(pool, error))?;
     }
 
-    if let Some(name) = &file.aws.key_name {
+    if let Some(name) = &plan.file.aws.key_name {
         client.check("aws.key_name", &AwsRequest::ec2("DescribeKeyPairs").with("KeyName.1", name)).await?;
     }
     Ok(image)

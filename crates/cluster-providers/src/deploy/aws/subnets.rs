@@ -111,12 +111,16 @@ pub(super) async fn check_subnets(
     subnets: &[VpcSubnet],
     progress: ProgressCallback,
 ) -> Result<(), ProviderError> {
-    for name in &plan.file.workers.types {
+    let pools = plan.file.split_pools();
+    let types: Vec<(&String, &String)> =
+        pools.iter().flat_map(|(pool, file)| file.workers.types.iter().map(move |name| (pool, name))).collect();
+    for (pool, name) in types {
         let zones = list_zones(client, name).await?;
         ensure(
             subnets.iter().any(|subnet| zones.contains(&subnet.availability_zone)),
             format!("`workers.types`: none of the subnets' zones offers {name}; choose another type"),
-        )?;
+        )
+        .map_err(|error| crate::file::locate_in_pool(pool, error))?;
     }
 
     let zones = list_zones(client, coordinator_type(plan)).await?;

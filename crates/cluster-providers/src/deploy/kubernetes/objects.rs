@@ -61,11 +61,14 @@ pub(super) fn format_trial_objects(plan: &ClusterPlan) -> Result<String, Provide
     Ok(format_list(&items))
 }
 
-/// Returns a worker's and a coordinator's pod for a dry run.
+/// Returns a pod of each pool and a coordinator's pod for a dry run.
 pub(super) fn format_trial_pods(plan: &ClusterPlan) -> Result<String, ProviderError> {
     let environment = vec![("SHEAF_JOIN_TOKEN".to_owned(), String::new())];
     let launch = WorkerLaunch { id: "check".to_owned(), arguments: Vec::new(), environment };
-    let worker = build_worker_pod(&plan.file, &format!("{}-worker", plan.id), &launch)?;
+    let mut pods = Vec::new();
+    for (pool, file) in plan.file.split_pools() {
+        pods.push(build_worker_pod(&file, format!("{}-worker-{pool}", plan.id).trim_end_matches('-'), &launch)?);
+    }
 
     let mut coordinator = build_pod_template(plan)?;
     let metadata = json!({"name": format!("{}-coordinator", plan.id)});
@@ -73,7 +76,8 @@ pub(super) fn format_trial_pods(plan: &ClusterPlan) -> Result<String, ProviderEr
     let spec =
         json!({"serviceAccountName": plan.file.kubernetes.service_account, "volumes": [{"name": "state", "emptyDir": {}}]});
     merge(&mut coordinator, json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}));
-    Ok(format_list(&[worker, coordinator]))
+    pods.push(coordinator);
+    Ok(format_list(&pods))
 }
 
 fn build_objects(plan: &ClusterPlan, authority: &Value) -> Result<Vec<Value>, ProviderError> {

@@ -1,10 +1,11 @@
-//! Placement of jobs that require Python or a GPU.
+//! Placement of jobs that require a pool, Python or a GPU.
 
 use super::*;
-use crate::capabilities::WorkerCapabilities;
+use crate::capabilities::{PythonRequirement, WorkerCapabilities};
 
 fn announce(worker: u64, namespace: &str, gpus: u32) -> SchedulerEvent {
-    let capabilities = WorkerCapabilities { runs_all_python: false, python_namespaces: vec![namespace.to_owned()], gpus };
+    let capabilities =
+        WorkerCapabilities { python_namespaces: vec![namespace.to_owned()], gpus, ..WorkerCapabilities::default() };
     SchedulerEvent::CapabilitiesAnnounced { worker: WorkerId(worker), capabilities }
 }
 
@@ -15,7 +16,8 @@ fn start_job(needs_gpu: bool) -> Script {
         script.check(event, &[]);
     }
     script.check(queue("a"), &["start a"]);
-    let requirement = WorkerRequirement { namespace: "red".to_owned(), needs_gpu };
+    let requirement =
+        WorkerRequirement { pool: None, python: Some(PythonRequirement { namespace: "red".to_owned(), needs_gpu }) };
     script.check(SchedulerEvent::RequirementSet { job: "a".into(), requirement }, &[]);
     script
 }
@@ -67,4 +69,31 @@ fn the_only_capable_worker_is_not_excluded() {
     let (worker, stage, token, message) = (WorkerId(1), stage(0), token(2), "no uv".to_owned());
     let failure = SchedulerEvent::ShardFailed { worker, stage, token, shard: 0, retry: false, is_worker_local: true, message };
     script.check(failure, &["close 1 a/0", "fail a Data: shard 0 of stage a/0 failed on worker 1: no uv"]);
+}
+
+fn join_pool(worker: u64, pool: &str) -> SchedulerEvent {
+    SchedulerEvent::WorkerJoinedPool { worker: WorkerId(worker), threads: 1, pool: pool.to_owned() }
+}
+
+#[test]
+fn a_job_without_a_requirement_waits_for_the_default_pool() {
+    let mut script = Script::with(SchedulingOptions::default());
+    script.check(queue("a"), &["start a"]);
+    script.check(open(0, plan(8)), &[]);
+    script.check(join_pool(1, "gpu"), &[]);
+    assert_eq!(describe_wait(&script), "waits for a worker of the default pool; start one without `--pool`");
+    script.check(join(2), &["open 2 a/0 1.1"]);
+}
+
+#[test]
+fn a_job_with_a_pool_runs_only_there() {
+    let mut script = Script::with(SchedulingOptions::default());
+    script.check(join(1), &[]);
+    script.check(join_pool(2, "large"), &[]);
+    script.check(queue("a"), &["start a"]);
+    let requirement = WorkerRequirement { pool: Some("gpu".to_owned()), python: None };
+    script.check(SchedulerEvent::RequirementSet { job: "a".into(), requirement }, &[]);
+    script.check(open(0, plan(8)), &[]);
+    assert!(describe_wait(&script).ends_with("`--pool gpu`"));
+    script.check(join_pool(3, "gpu"), &["open 3 a/0 1.1"]);
 }

@@ -16,6 +16,7 @@ mod metric_names;
 mod metric_thresholds;
 mod model_analysis;
 mod monitor;
+mod pool;
 pub mod predict;
 pub mod publish;
 mod python;
@@ -50,6 +51,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     let version = read_version(reader, &fields);
     let name = read_required_name(reader, &fields);
     let seed = fields.get("seed").and_then(|n| reader.integer(n, "seed", 0, i128::from(u64::MAX)));
+    pool::read(reader, &fields);
     let model = fields.get("model").and_then(|n| predict::read_model(reader, n));
     let python = fields.get("python").and_then(|n| python::read(reader, n)).map(Box::new);
     let functions = fields.get("functions").map(|n| python::read_functions(reader, n)).unwrap_or_default();
@@ -82,6 +84,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
         version: version?,
         name: name?,
         seed: seed.and_then(|s| u64::try_from(s).ok()).unwrap_or_default(),
+        pool: reader.pool.clone(),
         params: reader.params.declared.clone(),
         model,
         python,
@@ -245,6 +248,7 @@ pub fn schema() -> Value {
             "version": {"const": 1},
             "name": {"type": "string", "pattern": publish::NAME_PATTERN, "description": "Experiment name; also the registered model name, unless publish.model overrides it"},
             "seed": {"type": "integer", "minimum": 0, "default": 0},
+            "pool": pool::schema(),
             "params": params::schema(),
             "dialect": {"enum": SqlDialect::NAMES, "description": "SQL dialect of all queries and expressions"},
             "model": predict::model_schema(),

@@ -47,7 +47,7 @@ const SECTION: MapGrammar = MapGrammar {
 
 const FUNCTION: MapGrammar = MapGrammar {
     description: "a function",
-    keys: &["call", "returns", "arguments", "batch_size", "pretrained"],
+    keys: &["call", "returns", "arguments", "batch_size", "pretrained", "pool"],
     hidden: &[],
     reserved: &["deterministic"],
     migration_hints: &[("returnType", "write `returns`"), ("kwargs", "write `arguments`")],
@@ -68,6 +68,7 @@ const TABLE: MapGrammar = MapGrammar {
         "pretrained",
         "max_error_fraction",
         "time",
+        "pool",
     ],
     hidden: &[],
     reserved: &["deterministic"],
@@ -248,6 +249,7 @@ fn read_call(
         reader.error_at(&key_path, format!("`{}` does not name a Python function or class", shorten(&call))).set_hint(hint);
         return None;
     }
+    super::pool::read(reader, fields);
     let batch_size = read_count(reader, fields, "batch_size", MAX_BATCH_SIZE);
     let pretrained = fields.get(PRETRAINED_KEY).and_then(|n| reader.name(n, &fields.path_of(PRETRAINED_KEY)));
     Some(PythonCall { call, arguments, returns: returns?, batch_size, pretrained, ..PythonCall::default() })
@@ -328,6 +330,7 @@ pub fn functions_schema() -> Value {
                 "returns": return_type_schema(),
                 "batch_size": {"type": "integer", "minimum": 1, "maximum": MAX_BATCH_SIZE},
                 "pretrained": {"type": "string", "description": "Weights: a file, a folder or a hub name"},
+                "pool": super::pool::schema(),
                 "arguments": {"type": "object", "description": "Keyword arguments"}
             }
         }
@@ -349,6 +352,7 @@ pub fn table_schema() -> Value {
             "arguments": {"type": "object", "description": "Keyword arguments"},
             "batch_size": {"type": "integer", "minimum": 1, "maximum": MAX_BATCH_SIZE},
             "pretrained": {"type": "string", "description": "Weights: a file, a folder or a hub name"},
+            "pool": super::pool::schema(),
             "buckets": {"type": "integer", "minimum": 1, "maximum": MAX_BUCKETS, "default": DEFAULT_BUCKETS},
             "max_error_fraction": {"type": "number", "minimum": 0, "maximum": 1},
             "max_group_rows": {"type": "integer", "minimum": 1, "default": DEFAULT_MAX_GROUP_ROWS},
