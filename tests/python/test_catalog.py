@@ -61,7 +61,7 @@ class Statements(CatalogCase):
                 rows = DeltaTable(self.warehouse / f"{name}.db/t").to_pyarrow_table().to_pylist()
                 self.assertCountEqual([tuple(row.values()) for row in rows], expected)
         self.assert_fails(f"DROP DATABASE {name}", "not empty")
-        self.sql(f"DROP DATABASE {name} CASCADE")
+        self.sql(f"DROP DATABASE {name} CASCADE PURGE")
         self.assertEqual(list(self.warehouse.glob(f"{name}.db/*")), [])
 
     def test_writes_leave_the_rows_of_duckdb(self):
@@ -271,7 +271,7 @@ class Statements(CatalogCase):
         self.assertEqual(self.sql("CREATE TABLE copy AS SELECT * FROM mine; SELECT * FROM copy"), [(1, "01067")])
         self.assert_fails(f"CREATE TABLE twin LOCATION '{self.warehouse}/copy'", "Sheaf manages")
         (self.warehouse / "copy/link").symlink_to(self.folder / "mine")
-        self.sql("DROP TABLE mine; DROP TABLE copy")
+        self.sql("DROP TABLE mine PURGE; DROP TABLE copy PURGE")
         self.assertFalse((self.warehouse / "copy").exists())
         self.assertEqual(len(pq.read_table(self.folder / "mine")), 1)
 
@@ -346,9 +346,10 @@ class Statements(CatalogCase):
                 self.assert_fails(statement, "outside the allowed")
             self.assert_fails("SHOW TABLES", "one warehouse", f"--warehouse={self.warehouse}")
             self.assert_fails("CREATE DATABASE x", "editor", "--namespace=blue")
-        with act_as("vera", "viewer"):
-            for statement in ("DROP TABLE e", "INSERT INTO e VALUES (2)", "DELETE FROM e"):
-                self.assert_fails(statement, "editor")
+        for user, role, needed in [("vera", "viewer", "analyst"), ("ana", "analyst", "editor")]:
+            with act_as(user, role):
+                for statement in ("DROP TABLE e", "INSERT INTO e VALUES (2)", "DELETE FROM e"):
+                    self.assert_fails(statement, f"needs the role {needed}")
         self.assertEqual(self.sql("SHOW ALL TABLES", "--namespace=blue"), [])
         records = [row for row in self.cluster.ask("audit --namespace red") if row["action"] == "table_changed"]
         changes = [(row["user"], row["object"].split()[1]) for row in records]
@@ -373,7 +374,7 @@ class Durability(CatalogCase):
         self.enterContext(mock.patch.dict(os.environ, SHEAF_STORES=stores))
         sql = "sql --workers 1 --warehouse s3://lake/w -o csv"
         self.sheaf(sql, given=b"CREATE TABLE t (n INT); INSERT INTO t VALUES (7)")
-        self.assertEqual(self.sheaf(sql, given=b"FROM t; DROP TABLE t").stdout.split(), [b"n", b"7"])
+        self.assertEqual(self.sheaf(sql, given=b"FROM t; DROP TABLE t PURGE").stdout.split(), [b"n", b"7"])
         self.assertEqual([file for file in self.folder.glob("bucket/w/t/**/*") if file.is_file()], [])
 
     def test_a_killed_replacement_leaves_the_columns_of_the_files_in_full_tier(self):
@@ -413,7 +414,7 @@ class Durability(CatalogCase):
             self.assertCountEqual(self.sql(query), expected, point)
         self.assertEqual(sum(row["action"] == "table_changed" for row in cluster.ask("audit")), 4)
 
-        # A day later, cleaning removes the files of the interrupted DROP, but not those of the next table.
+        # A day later, cleaning moves the files of the interrupted DROP, but not those of the next table.
         self.sql("CREATE TABLE t AS SELECT 3 AS n")
         warehouse = cluster.root / "store/warehouse"
         file = max(warehouse.glob("_sheaf-catalog/*.json"))
@@ -424,6 +425,7 @@ class Durability(CatalogCase):
         self.sheaf(f"store clean --store {warehouse.parent}")
         self.assertFalse((warehouse / "t").exists())
         self.assertEqual(self.sql("FROM t"), [(3,)])
+        self.assertEqual(self.sql("UNDROP TABLE t AS dropped; FROM dropped"), [("a",)])
 
     def test_a_model_is_reproduced_after_its_table_and_view_have_changed_in_full_tier(self):
         script = b"""CREATE TABLE t AS SELECT value AS x, value % 7 AS y FROM generate_series(1, 50) s(value);

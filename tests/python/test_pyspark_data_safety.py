@@ -73,7 +73,7 @@ class Tables(SessionCase):
             self.assertRaises(PySparkException, self.spark.sql, f"DROP TABLE {name}")
         other = put("elsewhere" / self.warehouse / "t/part-00000.parquet")
         with contextlib.chdir("elsewhere"):
-            self.spark.sql("DROP TABLE default.t")
+            self.spark.sql("DROP TABLE default.t PURGE")
         self.assertEqual(os.listdir(self.warehouse), ["_sheaf-catalog"])
         self.assertTrue(other.exists())
         self.assertEqual(self.spark.table("t").count(), 2)

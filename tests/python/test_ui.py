@@ -8,7 +8,7 @@ import sys
 
 from program import PROGRAM
 from standing_cluster import find_free_addresses
-from ui_case import MARKUP, WEB, ApiClient, UiCase
+from ui_case import MARKUP, OPENAPI, WEB, ApiClient, UiCase
 
 
 class Api(UiCase):
@@ -139,6 +139,31 @@ class Api(UiCase):
             self.viewer.call(path, {}, 403)
         self.viewer.call("/models/demo/aliases", {"alias": "x", "version": 1}, 403)
         self.viewer.call("/sql", {"sql": "SELECT 1"}, 403)
+
+    def test_an_analyst_can_only_look_and_query(self):
+        self.cluster.run("roles grant ana analyst --namespace '*'")
+        analyst = ApiClient(self.api.url, self.cluster.ask("tokens create --user ana")["token"])
+        job = self.runs[0]["job"]
+        self.assertEqual(analyst.call("/session")["roles"], {"*": "analyst"})
+        for path in ("/jobs", f"/jobs/{job}", "/models/demo", "/queries", "/triggers", "/cluster", "/usage"):
+            analyst.call(path)
+        self.assertEqual(analyst.call("/sql", {"sql": "SELECT 7 AS n"})["rows"]["items"], [["7"]])
+        analyst.call("/audit", status=403)
+        # The page runs no change for any role.
+        analyst.call("/sql", {"sql": "CREATE DATABASE ana"}, 400)
+
+        actions = {
+            "/jobs/{job}/cancel": {},
+            "/jobs/{job}/retry": {},
+            "/models/{name}/aliases": {"alias": "x", "version": 1},
+            "/namespaces/{name}/quotas": {"max_running_jobs": 2},
+            "/roles": {"user": "ana", "namespace": "*", "role": "editor"},
+            "/workers/{worker}/drain": {},
+        }
+        routes = [route for route, methods in OPENAPI["paths"].items() if "post" in methods]
+        self.assertCountEqual([*actions, "/session", "/sql"], routes)
+        for route, body in actions.items():
+            analyst.call(route.format(job=job, name="demo", worker=1), body, 403)
 
     def test_every_script_is_in_the_program(self):
         for file in (*WEB.glob("app/**/*.js"), *WEB.glob("vendor/*.js")):

@@ -23,7 +23,7 @@ ENVIRONMENTS = {
         "test_command_provider_full",
     ],
     "connect": ["test_round_trips", "test_tutorials"],
-    "databases": ["test_databases", "test_databases_full"],
+    "databases": ["test_databases", "test_databases_full", "test_stored_connections"],
     "delta_readers": ["test_delta_history_full"],
     "iceberg": [
         "test_iceberg",

@@ -81,6 +81,7 @@ fn every_http_route_checks_the_credentials_that_it_documents() {
     let admin_addresses = [teams.cluster.log(), teams.cluster.worker(1).read_log()].map(|log| find_admin_address(&log));
     teams.add_user("root", "admin", "*");
     teams.add_user("rita", "editor", "red");
+    teams.add_user("ana", "analyst", "red");
     teams.add_user("ben", "editor", "blue");
     teams.create_token(OPERATOR, "expired", "--user root --expires 1s");
     teams.create_token(OPERATOR, "revoked", "--user root");

@@ -9,7 +9,7 @@ use sheaf_sql_spec::error::SqlError;
 use sheaf_sql_spec::sql_models::{SqlModel, SqlModels};
 use sheaf_table_spec::{JobParam, TableSpec};
 
-use super::catalog::{ShowStatement, TableMaintenance};
+use super::catalog::{GrantStatement, ObjectKind, ShowStatement, TableMaintenance};
 use super::*;
 use crate::model_calls::ModelCallScope;
 use crate::references::{list_references, qualify_references};
@@ -292,6 +292,62 @@ fn the_limits_protect_every_part_of_a_statement() {
             format!("DROP TABLE t{}", " ".repeat(MAX_SQL_BYTES)),
         ] {
             find_error(dialect, &sql);
+        }
+    }
+}
+
+#[test]
+fn a_grant_names_an_object_and_a_namespace() {
+    use ObjectKind::{Database, Table, View};
+    for dialect in DIALECTS {
+        for (sql, is_granted, kind, name, grantee) in [
+            ("GRANT SELECT ON db.t TO blue", true, Table, "db.t", "blue"),
+            ("grant select on view v to namespace `team-a`", true, View, "v", "team-a"),
+            ("REVOKE SELECT ON SCHEMA db FROM namespace", false, Database, "db", "namespace"),
+        ] {
+            let CatalogStatement::Grant(grant) = parse_catalog(dialect, sql) else { panic!("{dialect:?}: {sql}") };
+            assert_eq!(grant, GrantStatement { is_granted, kind, name: name.to_owned(), grantee: grantee.to_owned() });
+        }
+        for (sql, object) in [("SHOW GRANTS", None), ("SHOW GRANTS ON DATABASE db", Some((Database, "db".to_owned())))] {
+            let CatalogStatement::Show(listing) = parse_catalog(dialect, sql) else { panic!("{dialect:?}: {sql}") };
+            assert_eq!(listing, ShowStatement::Grants(object));
+        }
+        for sql in [
+            "GRANT INSERT ON t TO blue",
+            "GRANT SELECT ON t FROM blue",
+            "GRANT SELECT ON t TO team-a",
+            "GRANT SELECT ON t TO blue, green",
+            "GRANT SELECT ON t TO blue WITH GRANT OPTION",
+        ] {
+            find_error(dialect, sql);
+        }
+    }
+}
+
+#[test]
+fn a_dropped_table_can_be_purged_listed_and_restored() {
+    for dialect in DIALECTS {
+        for (sql, expected) in [
+            ("DROP TABLE t", (false, false)),
+            ("DROP TABLE IF EXISTS t PURGE", (false, true)),
+            ("DROP DATABASE db CASCADE", (true, false)),
+            ("DROP DATABASE db CASCADE PURGE", (true, true)),
+            ("DROP DATABASE db RESTRICT PURGE", (false, true)),
+        ] {
+            let CatalogStatement::Drop(removal) = parse_catalog(dialect, sql) else { panic!("{dialect:?}: {sql}") };
+            assert_eq!((removal.cascades, removal.purges), expected, "{dialect:?}: {sql}");
+        }
+        for (sql, expected) in [("UNDROP TABLE db.t", None), ("UNDROP TABLE db.t AS u", Some("u"))] {
+            let CatalogStatement::Undrop(name, new_name) = parse_catalog(dialect, sql) else { panic!("{dialect:?}: {sql}") };
+            assert_eq!((name.as_str(), new_name.as_deref()), ("db.t", expected));
+        }
+        assert!(matches!(parse_catalog(dialect, "SHOW TABLES DROPPED"), CatalogStatement::Show(ShowStatement::DroppedTables)));
+
+        let retain = |period: &str| format!("ALTER CATALOG SET RETAIN DROPPED TO {period}");
+        assert!(matches!(parse_catalog(dialect, &retain("0 DAYS")), CatalogStatement::RetainDropped(0)));
+        assert!(matches!(parse_catalog(dialect, &retain("1 DAY")), CatalogStatement::RetainDropped(1)));
+        for period in ["366 DAYS", "-1 DAYS", "1.5 DAYS", "7 HOURS", "7"] {
+            find_error(dialect, &retain(period));
         }
     }
 }
