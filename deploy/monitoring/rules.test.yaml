@@ -344,15 +344,15 @@ tests:
             exp_annotations:
               summary: "The namespace fraud has used 80% of its budget"
               description: "`sheaf usage` shows its largest jobs."
-  - name: SheafLimitReached
+  - name: SheafBudgetSpent
     interval: 1m
     input_series:
       - {series: 'sheaf_budget_spent{namespace="a",tenant="fraud"}', values: 0+10x20}
       - {series: 'sheaf_budget{namespace="a",tenant="fraud"}', values: 100x20}
     alert_rule_test:
-      - {eval_time: 9m, alertname: SheafLimitReached, exp_alerts: []}
+      - {eval_time: 9m, alertname: SheafBudgetSpent, exp_alerts: []}
       - eval_time: 10m
-        alertname: SheafLimitReached
+        alertname: SheafBudgetSpent
         exp_alerts:
           - exp_labels: {namespace: a, tenant: fraud, severity: warning}
             exp_annotations:

@@ -112,7 +112,7 @@ groups:
         annotations:
           summary: "The namespace {{ $labels.tenant }} has used 80% of its budget"
           description: "`sheaf usage` shows its largest jobs."
-      - alert: SheafLimitReached
+      - alert: SheafBudgetSpent
         expr: max by (namespace, tenant) (sheaf_budget_spent / sheaf_budget) >= 1
         labels: {severity: warning}
         annotations:

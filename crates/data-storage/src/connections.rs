@@ -99,14 +99,14 @@ impl ConnectionConfig {
 
     /// Checks that the connection may be stored in the cluster. The error quotes no value.
     pub fn check_storable(&self) -> Result<(), String> {
-        const PLACEHOLDER: &str = "REFERENCE";
         let is_name =
             |name: &str| (1..=64).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
         if !is_name(&self.name) || !is_name(&self.driver) {
             return Err("the names of a connection and of its driver must have 1 to 64 letters, digits, `_` and `-`".to_owned());
         }
-        let masked = self.replace_references(&mut |_| PLACEHOLDER.to_owned())?;
-        match masked.list_secrets().iter().all(|secret| secret.is_empty() || secret.contains(PLACEHOLDER)) {
+        // Without its references, a secret may have only the name of an authentication scheme.
+        let literal = self.replace_references(&mut |_| String::new())?;
+        match literal.list_secrets().iter().all(|secret| ["", "Bearer", "Basic"].contains(&secret.trim())) {
             true => Ok(()),
             false => Err(format!(
                 "the connection has a password, key or token, which would enter the cluster's log; write ${{secret:NAME}} in its \
