@@ -111,7 +111,11 @@ impl QueryService for QueryServiceImpl {
         let (caller, namespace) = (Caller::from_request(&request)?, tenancy::resolve_namespace(&request.get_ref().namespace));
         caller.require(namespace, NamespaceRole::Analyst)?;
         let enter_namespace = async { tenancy::enter_namespace(&self.context, namespace).await.map_err(internal_status) };
-        let context = self.context.serve_as_leader(enter_namespace).await?;
+        let mut context = self.context.serve_as_leader(enter_namespace).await?;
+        if caller.role_in(namespace) < Some(NamespaceRole::Editor) {
+            // A name in the query can resolve to such SQL too.
+            context = context.with_stores(context.execution.stores.without_connection_sql());
+        }
         let mut info = AdHocQueryInfo::from_request(&request, caller.name(), context.namespace());
         let mut query = DecodedQuery::decode(request.into_inner(), caller.name(), &self.statement_locks)?;
         caller.require(&query.namespace, query.find_needed_role())?;

@@ -100,7 +100,7 @@ pub async fn wait_for_time_limit(namespace: &str, max_query_ms: Option<u64>) -> 
     let Some(limit) = max_query_ms.map(Duration::from_millis) else { return std::future::pending().await };
     tokio::time::sleep(limit).await;
     Status::resource_exhausted(format!(
-        "the query has run for {} s, which is the limit of namespace {namespace}; submit it as a job, or ask a cluster \
+        "the query has run for {} s, which is the limit of namespace {namespace}; put it into a job file, or ask a cluster \
          administrator to raise --max-query-time with `sheaf namespaces update`",
         limit.as_secs_f64()
     ))

@@ -153,6 +153,8 @@ pub struct StoreRegistry {
     /// The counter of the requests that are sent through this handle and its clones.
     meter: Option<RequestMeter>,
     connections: Arc<[ConnectionConfig]>,
+    /// Whether a connection may be sent a user's own SQL.
+    may_send_sql: bool,
     /// The source of secrets.
     secrets: Arc<FsPath>,
     /// The names of the connections that this handle may use, unless it may use all.
@@ -237,6 +239,7 @@ impl StoreRegistry {
             connections: options.connections.into(),
             secrets: options.secrets.unwrap_or_else(|| crate::secrets::DEFAULT_SOURCE.into()).into(),
             allowed_connections: None,
+            may_send_sql: true,
             grants: None,
         })
     }

@@ -158,6 +158,10 @@ pub fn resolve_extract<'a>(
 
         // A worker may use every connection, so the namespace is checked here, also for a retained extract.
         context.stores.connection(connection).map_err(|error| JobError::at(&job_path, error.to_string()))?;
+        if table.query.is_some() && !context.stores.may_send_sql() {
+            let error = JobError::at(job_path, format!("sending SQL to the connection `{connection}` needs the role editor"));
+            return Err(error.hint("read one of its tables by name").into());
+        }
         let mut location = table.path.clone();
         if location.is_empty() {
             let scope = scope.ok_or_else(|| {

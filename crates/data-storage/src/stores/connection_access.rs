@@ -41,6 +41,17 @@ impl StoreRegistry {
         Self { connections: connections.into(), ..self.clone() }
     }
 
+    /// Returns a handle through which the tables of connections can be read, but not the result of a user's own SQL.
+    #[must_use]
+    pub fn without_connection_sql(&self) -> Self {
+        Self { may_send_sql: false, ..self.clone() }
+    }
+
+    /// Returns whether a connection may be sent a user's own SQL.
+    pub fn may_send_sql(&self) -> bool {
+        self.may_send_sql
+    }
+
     /// Returns the connections of the cluster that this handle may use.
     pub fn list_stored_connections(&self) -> Vec<ConnectionConfig> {
         let allowed = self.list_allowed_connections();
