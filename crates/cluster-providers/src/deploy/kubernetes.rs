@@ -56,7 +56,8 @@ fn read_revision(pod: &ListedPod) -> &str {
 /// Returns the Secrets and ConfigMaps from which containers take variables, which they read only when they start.
 fn list_variable_sources(plan: &ClusterPlan) -> BTreeSet<String> {
     let settings = &plan.file.kubernetes;
-    let fields = json!([settings.container, settings.pod, settings.worker_pod, settings.coordinator_pod]);
+    let pool_pods = Vec::from_iter(plan.file.all_pools().map(|pool| &pool.pod));
+    let fields = json!([settings.container, settings.pod, settings.worker_pod, settings.coordinator_pod, pool_pods]);
     let mut objects = BTreeSet::new();
     for (key, kind) in
         [("secretRef", "secret"), ("secretKeyRef", "secret"), ("configMapRef", "configmap"), ("configMapKeyRef", "configmap")]
