@@ -167,9 +167,10 @@ fn open_store(
         Some(store) => store,
         None => {
             let root = join(&context.store_root, &namespace_directory(namespace));
-            let location = context.execution.stores.canonical(&root)?;
-            let registry =
-                ModelRegistry::new(context.execution.stores.narrow_to(std::slice::from_ref(&location), String::new()), root);
+            // The caller's own handle may have a read cache and a meter, which must not outlive its request.
+            let stores = &context.registry.json_store().stores;
+            let location = stores.canonical(&root)?;
+            let registry = ModelRegistry::new(stores.narrow_to(std::slice::from_ref(&location), String::new()), root);
             let (documents, plans) = (registry.documents(), JobPlanCache::default());
             NamespaceStore { location, documents, registry, plans, planned_locations: Vec::new() }
         }

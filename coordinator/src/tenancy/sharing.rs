@@ -7,6 +7,7 @@ use sheaf_data_formats::table::check_path_allowed;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job_spec::Job;
 use sheaf_job_spec::catalog::CatalogSettings;
+use sheaf_table_spec::TableSpec;
 
 use super::scope::enter_namespace;
 use crate::access::{self, table_grants};
@@ -56,14 +57,15 @@ pub async fn admit_shared_reads(
     if let Some(message) = find_revocation(context, reads).await? {
         return Err(ExecutionError::new(ExecutionErrorKind::Job, message));
     }
-    let tables = reads.iter().flat_map(|read| read.tables.clone()).collect();
-    let stores = context.execution.stores.with_grants(&context.unscoped().execution.stores, tables);
+    let granted: Vec<_> = reads.iter().flat_map(|read| read.tables.clone()).collect();
 
-    // Some statements read a table's log without opening the table.
-    let stored: Vec<_> = job.all_tables().filter(|table| !table.path.is_empty()).collect();
-    for table in stored {
-        Box::pin(check_path_allowed(&stores.for_table(&table.name, &table.path), table)).await?;
+    // Some statements read a table's log without opening the table, so the other tables are checked here.
+    let is_granted = |table: &TableSpec| granted.iter().any(|other| other.name == table.name && other.path == table.path);
+    let own: Vec<_> = job.all_tables().filter(|table| !table.path.is_empty() && !is_granted(table)).collect();
+    for table in own {
+        Box::pin(check_path_allowed(&context.execution.stores, table)).await?;
     }
+    let stores = context.execution.stores.with_grants(&context.unscoped().execution.stores, granted);
     Ok(Box::new(context.with_stores(stores)))
 }
 

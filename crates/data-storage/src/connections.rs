@@ -117,8 +117,8 @@ impl ConnectionConfig {
 
     /// Returns the connection with the secrets from `source` in place of its references.
     pub(crate) async fn resolve_secrets(&self, source: &Path) -> Result<Self, String> {
-        let mut secrets = BTreeMap::new();
-        self.replace_references(&mut |name| secrets.entry(name.to_owned()).or_insert_with(String::new).clone())?;
+        let mut secrets = BTreeMap::<String, String>::new();
+        self.replace_references(&mut |name| secrets.entry(name.to_owned()).or_default().clone())?;
         for (name, secret) in &mut secrets {
             *secret = read_secret(source, name).await.map_err(|reason| {
                 format!(
@@ -138,6 +138,7 @@ impl ConnectionConfig {
             match value {
                 Value::String(text) => *text = substitute(text, look_up)?,
                 Value::Object(entries) => values.extend(entries.values_mut()),
+                Value::Array(items) => values.extend(items),
                 _ => {}
             }
         }
@@ -195,6 +196,7 @@ fn find_passwords(uri: &str) -> Vec<&str> {
 fn collect_secrets(name: &str, value: &Value, secrets: &mut Vec<String>) {
     match value {
         Value::Object(entries) => entries.iter().for_each(|(name, value)| collect_secrets(name, value, secrets)),
+        Value::Array(items) => items.iter().for_each(|item| collect_secrets(name, item, secrets)),
         Value::String(text) if is_secret_name(name) => secrets.push(text.clone()),
         Value::String(text) => secrets.extend(find_passwords(text).into_iter().map(str::to_owned)),
         Value::Number(number) if is_secret_name(name) => secrets.push(number.to_string()),

@@ -17,13 +17,15 @@ pub(super) async fn drop_object(runner: &StatementRunner<'_>, removal: &DropStat
     };
     let warehouse = &runner.warehouse;
     let description = format!("DROP {} {name}{}", removal.kind.keyword(), if removal.purges { " PURGE" } else { "" });
-    let mut outcome =
-        runner.change(&description, &|state, claim| state.drop_object(&name, removal, claim, warehouse.can_move())).await?;
+    let outcome =
+        runner.change(&description, &|state, claim| state.drop_object(&name, removal, claim, warehouse.can_move())).await;
+    // The name may be gone even if its files could not be moved or deleted.
+    let state = warehouse.load().await?;
+    revoke_on_missing_objects(runner, &state).await?;
+    let mut outcome = outcome?;
     // Garbage collection knows only the store's warehouse, and an embedded cluster has none.
     warehouse.delete_abandoned().await?;
 
-    let state = warehouse.load().await?;
-    revoke_on_missing_objects(runner, &state).await?;
     if let StatementOutcome::Done(warnings) = &mut outcome {
         let is_new =
             |dropped: &&DroppedTable| runner.state.find_table(&dropped.name).is_some_and(|old| old.id == dropped.table.id);
