@@ -68,7 +68,7 @@ impl MemoryAccount {
     }
 
     /// Charges the account whenever a future is polled.
-    pub(crate) async fn track<F: Future>(&self, mut work: Pin<Box<F>>) -> F::Output {
+    pub(crate) async fn track<F: Future + ?Sized>(&self, mut work: Pin<Box<F>>) -> F::Output {
         poll_fn(|context| {
             let _scope = self.charge();
             work.as_mut().poll(context)

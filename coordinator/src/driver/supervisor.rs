@@ -173,7 +173,7 @@ async fn run_until_stopped(
     let stop_gate = StopGate::new(record.is_committing());
     let meter = RequestMeter::default();
     let metered = context.with_stores(context.execution.stores.with_meter(meter.clone()));
-    let run = Box::pin(JobDriver::run(metered, (job.clone(), record), effects.clone(), stop_gate.clone(), outages));
+    let run = JobDriver::run(metered, (job.clone(), record), effects.clone(), stop_gate.clone(), outages).boxed();
     let run = meter.scope(run).map_ok(|mut output| {
         let mut counts = meter.read();
         counts.add_later(context.feeds.timelines.count_query_requests(job));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_cluster_scheduler::SchedulerEvent;
 use sheaf_cluster_scheduler::id::{JobId, Millis};
@@ -145,7 +146,7 @@ pub async fn submit(
     let memory = context.memory.open_account();
     let meter = validation.execution.stores.meter();
     let validated = tokio::select! {
-        validated = meter.scope(memory.track(Box::pin(validate_request(&validation, spec, accepted_at)))) => validated,
+        validated = meter.scope(memory.track(validate_request(&validation, spec, accepted_at).boxed())) => validated,
         message = memory.wait_for_eviction() => Err(ExecutionError::new(ExecutionErrorKind::Job, message)),
     };
     schemas.remove(&context.execution.stores).await;

@@ -247,7 +247,7 @@ impl CoordinatorMetrics {
     pub fn record_event(&self, event: &SchedulerEvent) {
         match event {
             SchedulerEvent::WorkerJoined { .. } | SchedulerEvent::WorkerJoinedPool { .. } => {
-                drop(self.inner.workers_joined.inc())
+                self.inner.workers_joined.inc();
             }
             SchedulerEvent::JobQueued { job, submitted, .. } => {
                 self.inner.jobs_queued.inc();
