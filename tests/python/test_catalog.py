@@ -345,7 +345,7 @@ class Statements(CatalogCase):
             ]:
                 self.assert_fails(statement, "outside the allowed")
             self.assert_fails("SHOW TABLES", "one warehouse", f"--warehouse={self.warehouse}")
-            self.assert_fails("CREATE DATABASE x", "editor", "--namespace=blue")
+            self.assert_fails("CREATE DATABASE x", "has no role there", "--namespace=blue")
         for user, role, needed in [("vera", "viewer", "analyst"), ("ana", "analyst", "editor")]:
             with act_as(user, role):
                 for statement in ("DROP TABLE e", "INSERT INTO e VALUES (2)", "DELETE FROM e"):

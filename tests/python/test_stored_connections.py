@@ -7,6 +7,7 @@ from pathlib import Path
 from unittest import mock
 
 from database_case import write_sqlite
+from elastic_cluster import ElasticCase, ElasticCluster
 from query_cluster import QueryCluster
 from team_case import TeamCase
 
@@ -128,3 +129,20 @@ class SecretProgram(ConnectionCase):
         cluster.wait_until(lambda: cluster.describe_worker(cluster.workers[0]), "the worker to return")
         self.assertEqual(self.read("crm"), 2)
         self.assert_fails("red", "FROM broken.one", "the program ended with")
+
+
+class LaunchingCluster(ElasticCluster):
+    def start(self, line):
+        with mock.patch.dict(self.environment, SHEAF_SECRETS=str(self.directory / "secrets")):
+            return super().start(line)
+
+
+class LaunchedWorkers(ElasticCase):
+    def test_a_launched_worker_has_the_secrets_of_its_coordinator(self):
+        write_sqlite(self.directory / "crm.db", "CREATE TABLE one AS SELECT 7 AS a")
+        (self.directory / "secrets").mkdir()
+        (self.directory / "secrets/crm").write_text(str(self.directory / "crm.db"))
+        workers = {"max": 1, "threads": 1, "memory": "1GiB"}
+        with LaunchingCluster(self.directory, provider="local", workers=workers) as cluster:
+            cluster.run("connections add crm --driver sqlite --uri '${secret:crm}'")
+            self.assertEqual(cluster.run("sql 'SELECT a FROM crm.one' -o csv").stdout.split(), ["a", "7"])

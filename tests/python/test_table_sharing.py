@@ -1,10 +1,21 @@
 """The role `analyst`, and the grants through which `blue` reads the tables of `red`. Each test has its own database."""
 
+import sys
+from unittest import mock
+
 import pyarrow.parquet as pq
 from team_case import TeamCase, write_rows
 
 OUTSIDE = "outside the allowed"
 ROWS = 100
+SPARK_PROGRAM = """
+from pyspark.sql import SparkSession
+
+spark = SparkSession.builder.getOrCreate()
+print(spark.table("red.s.t").count(), spark.read.option("versionAsOf", 0).table("red.s.t").count())
+print(spark.table("red.s.v").count(), spark.sql("SELECT * FROM red.s.v JOIN red.s.t USING (id)").count())
+print(spark.sql("SELECT * FROM red.s.t VERSION AS OF 0").count())
+"""
 
 
 class SharingCase(TeamCase):
@@ -54,7 +65,7 @@ class Roles(SharingCase):
             "CREATE TABLE a.u (id INT)",
             "CREATE OR REPLACE TABLE a.t AS SELECT 1 AS id",
             "CREATE VIEW a.w AS SELECT * FROM a.t",
-            "CREATE MODEL m OPTIONS (model_type = 'kmeans') AS SELECT x FROM a.t",
+            "CREATE MODEL m OPTIONS (model_type = 'kmeans', k = 2) AS SELECT x FROM a.t",
             "INSERT INTO a.t VALUES (1, 1, 1)",
             "TRUNCATE TABLE a.t",
             "UPDATE a.t SET x = 0",
@@ -150,7 +161,7 @@ class Grants(SharingCase):
                 self.assert_fails("blue", f"SELECT count(*) FROM {prefix}{table}", OUTSIDE)
             self.assert_fails("blue", f"SELECT count(*) FROM {prefix}files", OUTSIDE, f"--table=files={directory}")
         self.assert_hidden("red.v.few a, sheaf_catalog.v.t")
-        self.assert_fails("blue", "FROM red.v.few VERSION AS OF 0", "view")
+        self.assert_fails("blue", "FROM red.v.few VERSION AS OF 0", "has no versions")
         self.assert_fails("blue", f'DESCRIBE HISTORY delta."{directory}"', OUTSIDE)
         # A query gets those tables of a job file that its text mentions.
         tables = {"few": "table://red.v.few", "files": str(directory)}
@@ -226,6 +237,7 @@ class Grants(SharingCase):
         self.assertNotEqual(hashes["t"], hashes["v"])
 
         self.sql("red", "INSERT INTO m.t VALUES (1000, 0, 0)")
+        self.assertTrue(self.cluster.ask("models reproduce on_t@1 --namespace blue")["same"])
         self.write("daily", model="on_t@1", predict={"to": "blue/scores"})
         self.cluster.finish(self.cluster.submit("daily.yaml", "--namespace blue"))
         self.assertEqual(len(pq.read_table(self.folder / "blue/scores")), ROWS + 1)
@@ -233,6 +245,21 @@ class Grants(SharingCase):
         self.sql("red", "REVOKE SELECT ON m.t FROM blue")
         self.write("daily", model="on_t@1", predict={"to": "blue/more"})
         self.assert_command_fails("submit daily.yaml --namespace blue --wait", OUTSIDE)
+
+    def test_pyspark_reads_shared_tables_and_views(self):
+        script = "CREATE VIEW v AS SELECT id FROM t WHERE id < 2; DELETE FROM t WHERE id >= 50"
+        self.create_table("s", f"{script}; GRANT SELECT ON DATABASE s TO blue")
+        (self.folder / "program.py").write_text(SPARK_PROGRAM)
+        with mock.patch.dict(self.cluster.environment, PYSPARK_DRIVER_PYTHON=sys.executable):
+            done = self.cluster.run(f"spark-submit --addr {self.cluster.addresses[0]} --namespace blue program.py")
+        self.assertEqual(done.stdout.split(), ["50", str(ROWS), "2", "2", str(ROWS)])
+
+    def test_a_name_that_a_connection_has_too_is_ambiguous(self):
+        self.create_table("c", "GRANT SELECT ON t TO blue")
+        self.cluster.run("connections add red --driver sqlite --uri red.db --namespace blue")
+        self.addCleanup(self.cluster.run, "connections remove red")
+        self.assert_fails("blue", "FROM red.c.t", "both a shared table and a table of a connection")
+        self.assertEqual(self.count("s", "--table=s=table://red.c.t"), ROWS)
 
     def test_a_revocation_ends_running_work_and_its_retries(self):
         cluster = self.cluster

@@ -53,14 +53,15 @@ pub(crate) fn resolve_with_grants<'a>(
     Box::pin(async move {
         follow_moved_tables(stores, registry, job).await?;
         let mut names = find_undeclared(job);
-        let mut reads = Vec::new();
+        // A job that reproduces a model has that model's resolved tables.
+        let mut reads = find_inherited_reads(shared, job.tables.iter().collect()).await?;
         // A job inherits the tables of its model. Validation reports a model that cannot be read.
         if !(names.is_empty() && shared.is_empty())
             && let Some(reference) = &job.model
             && let Ok(record) = registry.resolve(reference).await
         {
             let inherited = record.job.tables.iter().filter(|table| !is_declared(&job.tables, &table.name, SqlDialect::Sheaf));
-            reads = find_inherited_reads(shared, inherited.collect()).await?;
+            reads.extend(find_inherited_reads(shared, inherited.collect()).await?);
             names.retain(|(name, dialect)| !is_declared(&record.job.tables, name, *dialect));
         }
         if reads_catalog(job) {
@@ -77,7 +78,9 @@ async fn find_inherited_reads(shared: &[SharedCatalog], tables: Vec<&TableSpec>)
     for spec in tables {
         let Some((catalog, object)) = spec.catalog_name.as_deref().and_then(|name| find_shared(shared, name)) else { continue };
         let state = catalog.warehouse.load().await?;
-        if state.find_table(&object).is_some_and(|table| catalog.warehouse.locate(table) == spec.path) {
+        let table =
+            state.find_table(&object).filter(|table| spec.spark.is_none() && spec.format.is_none_or(|own| own == table.format));
+        if table.is_some_and(|table| catalog.warehouse.locate(table) == spec.path) {
             reads.push(catalog.describe_read(object, std::iter::once(spec))?);
         }
     }
@@ -212,6 +215,10 @@ impl<'a> NameResolver<'a> {
             };
             let table = match (state.objects.get(&key), self.find_location(&name)) {
                 (Some(object), _) => self.expand(&key, object, TableSpec::from_path(name, "")).await?,
+                (None, Some(_)) if find_shared(self.shared, &name).is_some() => {
+                    let message = format!("`{name}` is both a shared table and a table of a connection");
+                    return Err(statement_error(message, "declare it with a `table://` or a `connection://` path").into());
+                }
                 (None, Some(table)) => table,
                 (None, None) => match find_shared(self.shared, &name) {
                     Some((catalog, object)) => self.expand_shared(catalog, object, TableSpec::from_path(name, "")).await?,

@@ -23,7 +23,8 @@ pub(crate) fn isolated_command(program: impl AsRef<OsStr>) -> Command {
     let prefixes = ["SHEAF_SECRET", "SHEAF_TLS_", "SHEAF_API_TOKEN", "SHEAF_NODE_ID", "SHEAF_PEERS", "SHEAF_ALERTS"];
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
-        if prefixes.into_iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+        // The source of the secrets of connections is no credential of the cluster.
+        if name != "SHEAF_SECRETS" && prefixes.into_iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);
         }
     }

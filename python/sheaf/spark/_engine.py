@@ -327,7 +327,13 @@ class Engine:
         locations = {row["location"]: row["location"] for row in rows if row["type"] == "EXTERNAL"}
         folders = [folder.parent for folder in _folders(locations) if folder.is_dir()]
         self.find_catalog_engine().cluster.env([*folders, *list_buckets(locations)])
-        return {f"{row['database']}.{row['name']}": row for row in rows}
+        # Only the engine can resolve a shared view, like a table of a connection.
+        tables = {f"{row['database']}.{row['name']}": row for row in rows if row["format"] or row["type"] == "VIEW"}
+        for name, table in tables.items():
+            # A grant gives no access to the files.
+            if table["type"] == "SHARED":
+                table["location"] = TABLE_SCHEME + name
+        return tables
 
     def allow(self, path: str) -> str:
         """Returns the location of a table's files, and lets the local cluster access it."""

@@ -79,7 +79,7 @@ def _bind_tables(context: Context, query: Node, views: Mapping[str, Frame]) -> d
                 node.parts = [f"{form}.{quote(context.engine.allow(node.names[1]))}"]
             elif context.engine.find_catalog_engine() is not context.engine and key in list_stored():
                 raise UnsupportedError("AS OF on a cluster, with a local warehouse", "use the option versionAsOf")
-            elif key in list_stored():
+            elif key in list_stored() and list_stored()[key]["type"] != "SHARED":
                 node.parts = [quote_name(f"{ENGINE_CATALOG}.{key}")]
         elif is_view:
             tables[name] = views.get(name) or context.views[name]
