@@ -33,7 +33,8 @@ const grant = (namespace) =>
   action({
     label: "Grant role",
     denial: Object.values(session.roles).includes("admin") ? "" : findDenial("admin", namespace),
-    question: "The role is viewer, analyst, editor or admin, and replaces the user's role there. * means all namespaces.",
+    question:
+      "The role is viewer, analyst, editor or admin, and replaces the user's role there. * means all namespaces.",
     fields: { User: "", Namespace: namespace, Role: "viewer" },
     run: (values) => post("/roles", { user: values.User, namespace: values.Namespace, role: values.Role }),
   });
