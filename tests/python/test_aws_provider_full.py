@@ -72,7 +72,8 @@ class AwsProvider(AwsCase):
 
         def record_launches(action, parameters, execute):
             if action == "RunInstances" and "SubnetId" in parameters:
-                launches.add((parameters["InstanceType"], parameters["BlockDeviceMapping.1.Ebs.VolumeSize"]))
+                disk = parameters["BlockDeviceMappings"][0]["Ebs"]
+                launches.add((parameters["InstanceType"], int(disk["VolumeSize"])))
             return execute()
 
         self.aws.intercept = record_launches
@@ -81,7 +82,7 @@ class AwsProvider(AwsCase):
         self.assertEqual(self.list_workers(), [])
         self.check_job("s3://lake/data/rows.csv", pool="large")
         wait_for(lambda: not self.list_workers())
-        self.assertEqual(launches, {("r5.xlarge", "300")})
+        self.assertEqual(launches, {("r5.xlarge", 300)})
         self.down()
 
     def test_a_worker_with_a_spot_notice_is_replaced(self):

@@ -23,16 +23,16 @@ class KubernetesProvider(KubernetesCase):
     def test_a_job_starts_only_a_pod_of_its_pool(self):
         file = self.build_file(count=1)
         pool = file["workers"] | {"max": 1, "idle": "10m", "arguments": ["--allow-python"]}
-        gpu = pool | {"gpus": 2, "pod": {"nodeSelecter": {"accelerator": "l4"}}}
+        gpu = pool | {"gpus": 2, "pod": {"nodeSelecter": {"pool": "spot"}}}
         file["pools"] = {"gpu": gpu, "unused": pool}
         self.assertIn('unknown field "spec.nodeSelecter"', self.up(file, codes=(1,)).stderr)
-        gpu["pod"] = {"nodeSelector": {"accelerator": "l4"}}
+        gpu["pod"] = {"nodeSelector": {"pool": "spot"}}
         self.up(file, "--no-trial")
         self.assertEqual(self.list_workers(), [])
         self.check_job("/shared/data/rows.csv", pool="gpu")
         [pod] = self.list_workers()
         [container] = pod["spec"]["containers"]
-        self.assertEqual(pod["spec"]["nodeSelector"]["accelerator"], "l4")
+        self.assertEqual(pod["spec"]["nodeSelector"], {"pool": "spot"})
         self.assertEqual(container["resources"]["limits"]["nvidia.com/gpu"], "2")
         self.assertLessEqual({"--pool=gpu", "--gpus=0,1"}, set(container["args"]))
         self.down()
