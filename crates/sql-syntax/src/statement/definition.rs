@@ -189,7 +189,7 @@ pub(super) fn parse_alter_catalog(parser: &mut Parser<'_, impl Grammar>) -> SqlR
     for keyword in ["set", "retain", "dropped", "to"] {
         parser.expect(keyword)?;
     }
-    let days = parser.constant("a whole number up to 365", |days| days.parse().ok().filter(|days| *days <= 365))?;
+    let days = parser.constant("an integer up to 365", |days| days.parse().ok().filter(|days| *days <= 365))?;
     if !parser.eat("day") {
         parser.expect("days")?;
     }
