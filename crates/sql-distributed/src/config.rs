@@ -144,7 +144,9 @@ fn batch_rows(task_bytes: usize) -> usize {
 /// Returns Sheaf's standard SQL session over `stores`, with the optimizer rules for distributed execution and the
 /// current time fixed at `now_ns`.
 pub(super) fn session_state(execution: &ExecutionContext, config: SessionConfig, now_ns: i64) -> SessionState {
-    SessionStateBuilder::new_from_existing(execution.create_session(now_ns).state())
+    // The builder copies the functions unless the session has been dropped.
+    let state = execution.create_session(now_ns).state();
+    SessionStateBuilder::new_from_existing(state)
         .with_config(config.with_extension(Arc::new(execution.user_code.clone())))
         .with_optimizer_rules(logical_rules())
         .with_physical_optimizer_rules(vec![Arc::new(GuardStageReplanning(joins::distributed_rules()))])

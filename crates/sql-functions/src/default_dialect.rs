@@ -45,11 +45,6 @@ pub const CLOCK_FUNCTIONS: [&str; 7] =
 /// Returns all of Sheaf's scalar functions, with `now()` fixed at `now_ns` nanoseconds since the Unix epoch.
 pub fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
     let math = MathFunc::list_all().into_iter().map(ScalarUDF::from);
-    let clock = [
-        FixedClockFunc { kind: ClockKind::Now, now_ns },
-        FixedClockFunc { kind: ClockKind::Date, now_ns },
-        FixedClockFunc { kind: ClockKind::Time, now_ns },
-    ];
     let random = RANDOM_FUNCTIONS.map(|name| ScalarUDF::from(RejectedFunc { name }));
     let sheaf_functions = [
         ScalarUDF::from(arithmetic::CalculateFunc),
@@ -67,11 +62,16 @@ pub fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(whole_days::WholeDays),
     ];
     let tables = [dates::DATE_FUNCTIONS, similarity::SIMILARITY_FUNCTIONS, tokens::TOKEN_FUNCTIONS];
-    let functions = math.chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
+    let functions = math.chain(clock_functions(now_ns)).chain(random).chain(sheaf_functions);
     let functions = functions.chain(tables.into_iter().flat_map(default_dialect_functions));
     let functions = functions.chain(size_limits::wrap_generators().map(ScalarUDF::from));
     let functions = functions.chain(stable_results::wrappers()).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from));
     unsigned_arguments::wrap_counting_functions(functions.collect())
+}
+
+/// Returns those of [`scalar_functions`] that depend on `now_ns`.
+pub fn clock_functions(now_ns: i64) -> [ScalarUDF; 3] {
+    [ClockKind::Now, ClockKind::Date, ClockKind::Time].map(|kind| ScalarUDF::from(FixedClockFunc { kind, now_ns }))
 }
 
 /// The part of the fixed timestamp that a clock function returns.

@@ -4,18 +4,20 @@
 //! they cannot write. A session plans queries; Sheaf's own readers read the data.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use datafusion::catalog::MemoryCatalogProviderList;
 use datafusion::common::{DataFusionError, Result as QueryResult};
-use datafusion::execution::SessionStateBuilder;
 use datafusion::execution::object_store::ObjectStoreRegistry;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::execution::{SessionState, SessionStateBuilder};
+use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::optimizer::{Analyzer, AnalyzerRule, Optimizer};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use object_store::ObjectStore;
 use sheaf_data_formats::{pinned, types};
 use sheaf_data_storage::error::DataError;
-use sheaf_data_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_sql_functions::aggregates::{exact, hypothesis_tests, median, min_max_total_order, sorted_distinct_agg};
 use sheaf_sql_functions::default_dialect;
 use sheaf_sql_functions::default_dialect::catalog::{SqlFunctionInfo, describe_functions};
@@ -36,14 +38,32 @@ pub const SKIP_AGGREGATE_SCHEMA_CHECK: bool = true;
 /// each access, which would score a model or parse a JSON document once for every field.
 pub const PUSH_DOWN_FIELD_ACCESSES: bool = false;
 
+/// The functions and rules of all sessions. Creating them takes longer than planning a small query.
+static SESSION_TEMPLATE: LazyLock<SessionState> = LazyLock::new(build_template);
+
 /// Creates a session in which `now()` is fixed at `now_ns` nanoseconds since the Unix epoch. Identifiers are
 /// case-sensitive.
 pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     let runtime = RuntimeEnvBuilder::new().with_object_store_registry(create_store_registry(stores, None)).build_arc();
     let runtime = runtime.expect("building a runtime without disk or memory limits cannot fail");
+
+    // Everything that a session can change is replaced, so that no session sees the tables of another.
+    let state = SessionStateBuilder::new_from_existing(SESSION_TEMPLATE.clone())
+        .with_config(SESSION_TEMPLATE.config().clone().with_create_default_catalog_and_schema(true))
+        .with_catalog_list(Arc::new(MemoryCatalogProviderList::new()))
+        .with_execution_props(ExecutionProps::new())
+        .with_runtime_env(runtime)
+        .build();
+    let context = SessionContext::new_with_state(state);
+    for function in default_dialect::clock_functions(now_ns) {
+        context.register_udf(function);
+    }
+    context
+}
+
+fn build_template() -> SessionState {
     let mut builder = SessionStateBuilder::new()
         .with_config(config())
-        .with_runtime_env(runtime)
         .with_default_features()
         .with_table_factories(HashMap::new())
         .with_file_formats(Vec::new())
@@ -58,7 +78,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     builder.expr_planners().get_or_insert_default().insert(0, Arc::new(AtTimeZonePlanner));
     let state = builder.build();
     let context = SessionContext::new_with_state(state);
-    for function in default_dialect::scalar_functions(now_ns) {
+    for function in default_dialect::scalar_functions(/* now_ns */ 0) {
         context.register_udf(function);
     }
     for function in sheaf_sql_functions::operators::operator_functions() {
@@ -86,7 +106,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
         context.register_udaf(Arc::unwrap_or_clone(function));
     }
     sheaf_sql_functions::registry::register_functions(&context, crate::frontend::dialect_aliases::is_alias);
-    context
+    context.state()
 }
 
 /// Returns DataFusion's analyzer rules with Sheaf's type coercion, followed by Sheaf's own rules.
@@ -152,7 +172,5 @@ impl ObjectStoreRegistry for ConfiguredStoreRegistry {
 
 /// Returns all user-visible functions, sorted by name.
 pub fn list_functions() -> Vec<SqlFunctionInfo> {
-    let session = StoreRegistry::new(StoreOptions::default()).map(|stores| create_session(&stores, 0));
-    let Ok(session) = session else { return Vec::new() };
-    describe_functions(&session.state())
+    describe_functions(&SESSION_TEMPLATE)
 }

@@ -6,5 +6,6 @@ mod functions;
 mod join_order;
 mod range_joins;
 mod scans;
+mod sessions;
 mod wide_select;
 mod windows;
