@@ -9,6 +9,7 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::SessionStateDefaults;
 use datafusion::functions::unicode;
+use datafusion::functions_nested::expr_fn::array_element;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawFieldAccessExpr};
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::{
@@ -124,6 +125,14 @@ pub struct UnsignedPositionPlanner;
 
 impl ExprPlanner for UnsignedPositionPlanner {
     fn plan_field_access(&self, mut access: RawFieldAccessExpr, schema: &DFSchema) -> Result<PlannerResult<RawFieldAccessExpr>> {
+        // DataFusion plans a subscript of `array_agg` as `nth_value`, which fails for the position 0 instead of returning null.
+        if let (Expr::AggregateFunction(call), GetFieldAccess::ListIndex { key }) = (&access.expr, &access.field_access)
+            && call.func.name() == "array_agg"
+            && **key == lit(0_i64)
+        {
+            return Ok(PlannerResult::Planned(array_element(access.expr, lit(0_i64))));
+        }
+
         let positions = match &mut access.field_access {
             GetFieldAccess::NamedStructField { .. } => Vec::new(),
             GetFieldAccess::ListIndex { key } => vec![key],
