@@ -6,6 +6,7 @@
 mod accumulator;
 mod call;
 mod moments;
+mod multiset;
 mod rewrite;
 mod sketch;
 mod state;

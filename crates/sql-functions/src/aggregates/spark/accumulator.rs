@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, LargeBinaryArray};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, LargeBinaryBuilder};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{Accumulator, EmitTo, GroupsAccumulator};
@@ -65,7 +65,14 @@ fn encode_filtered(
 }
 
 fn serialize_states(states: Vec<GroupState>) -> Vec<ArrayRef> {
-    vec![Arc::new(LargeBinaryArray::from_iter_values(states.into_iter().map(|state| state.serialize())))]
+    let mut serialized = LargeBinaryBuilder::with_capacity(states.len(), 0);
+    let mut bytes = Vec::new();
+    for state in states {
+        bytes.clear();
+        state.serialize(&mut bytes);
+        serialized.append_value(&bytes);
+    }
+    vec![Arc::new(serialized.finish())]
 }
 
 impl GroupsAccumulator for GroupStates {
@@ -98,8 +105,8 @@ impl GroupsAccumulator for GroupStates {
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let states = self.emit(emit_to);
-        self.call.evaluate(&states)
+        let mut states = self.emit(emit_to);
+        self.call.evaluate(&mut states)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -129,9 +136,9 @@ pub struct SingleGroup {
 
 impl SingleGroup {
     fn add_rows(&mut self, args: &[ArrayRef], sign: i64) -> Result<()> {
-        let previous_bytes = self.state.heap_bytes();
+        let previous_count = self.state.distinct_count();
         self.call.encode_rows(args, &mut |_, item, weight| self.state.add(item, sign * weight))?;
-        if self.state.heap_bytes() != previous_bytes {
+        if self.state.distinct_count() != previous_count {
             self.last_result = None;
         }
         Ok(())
@@ -139,7 +146,7 @@ impl SingleGroup {
 
     /// Returns whether the state is a multiset of items. Its serialized form can be split between any two of them.
     pub fn keeps_all_items(&self) -> bool {
-        matches!(self.state, GroupState::Multiset { .. })
+        matches!(self.state, GroupState::Multiset(_))
     }
 
     /// Returns whether the result grows with the number of items.
@@ -160,7 +167,7 @@ impl SingleGroup {
                 Some((item, if distinct { 1 } else { count }))
             })
         };
-        self.call.evaluate(&[self.call.condense(counts)?])
+        self.call.evaluate(&mut [self.call.condense(counts)?])
     }
 }
 
@@ -185,7 +192,7 @@ impl Accumulator for SingleGroup {
         if let Some(result) = &self.last_result {
             return Ok(result.clone());
         }
-        let result = ScalarValue::try_from_array(&self.call.evaluate(std::slice::from_ref(&self.state))?, 0)?;
+        let result = ScalarValue::try_from_array(&self.call.evaluate(std::slice::from_mut(&mut self.state))?, 0)?;
         if self.retracts && matches!(self.call.empty_state, GroupState::Sketch(_)) {
             self.last_result = Some(result.clone());
         }
@@ -193,7 +200,9 @@ impl Accumulator for SingleGroup {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        Ok(vec![ScalarValue::LargeBinary(Some(self.state.serialize()))])
+        let mut bytes = Vec::new();
+        self.state.serialize(&mut bytes);
+        Ok(vec![ScalarValue::LargeBinary(Some(bytes))])
     }
 
     fn size(&self) -> usize {

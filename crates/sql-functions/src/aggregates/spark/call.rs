@@ -12,9 +12,10 @@ use datafusion::logical_expr::ColumnarValue;
 use datafusion::logical_expr::function::AccumulatorArgs;
 
 use super::AggregateKind as Kind;
+use super::multiset::WeightedItem;
 use super::rewrite::decode_direction;
 use super::sketch::{DistinctSketch, hash_values};
-use super::state::{GroupState, WeightedItem};
+use super::state::GroupState;
 use crate::polymorphic::{FunctionEntry, field_types};
 use crate::values::cast::cast_array;
 use crate::values::datum::{Datum, build_array};
@@ -152,7 +153,7 @@ impl AggregateCall {
                 let hashes = hashes.as_primitive::<Int64Type>();
                 rows.try_for_each(|row| sink(row, &sketch.reduce_hash(hashes.value(row) as u64).to_le_bytes(), 1))
             }
-            GroupState::Lowest(_) | GroupState::Multiset { .. } => {
+            GroupState::Lowest(_) | GroupState::Multiset(_) => {
                 let encoded = self.converter.convert_columns(&columns)?;
                 let frequencies = self.has_frequency().then(|| convert_frequencies(&argument(2)?)).transpose()?;
                 let frequencies = frequencies.as_ref().map(|array| array.as_primitive::<Int64Type>());
@@ -168,10 +169,12 @@ impl AggregateCall {
     }
 
     /// Returns one result per state.
-    pub(super) fn evaluate(&self, states: &[GroupState]) -> Result<ArrayRef> {
+    pub(super) fn evaluate(&self, states: &mut [GroupState]) -> Result<ArrayRef> {
         if matches!(self.kind, Kind::CountIf | Kind::DistinctEstimate | Kind::Skewness | Kind::Kurtosis) {
-            return build_array(states.iter().map(|state| self.summarize(state)).collect::<Result<_>>()?, &self.result_type);
+            return build_array(states.iter_mut().map(|state| self.summarize(state)).collect::<Result<_>>()?, &self.result_type);
         }
+        states.iter_mut().for_each(GroupState::sort_items);
+        let states = &*states;
         if self.returns_all_items() {
             return self.collect(states);
         }
@@ -222,15 +225,15 @@ impl AggregateCall {
         cast_array(&columns[columns.len() - 1], &self.argument_types[0])
     }
 
-    fn summarize(&self, state: &GroupState) -> Result<Datum<'static>> {
+    fn summarize(&self, state: &mut GroupState) -> Result<Datum<'static>> {
         Ok(match state {
             GroupState::Count(count) => Datum::Integer(*count),
             GroupState::Sketch(sketch) => Datum::Integer(sketch.estimate()),
             GroupState::Moments(sums) => sums.evaluate(self.kind == Kind::Kurtosis).map_or(Datum::Null, Datum::Float),
-            GroupState::Lowest(_) | GroupState::Multiset { .. } => {
+            GroupState::Lowest(_) | GroupState::Multiset(_) => {
                 let mut summary = self.empty_state.clone();
                 self.items(state).try_for_each(|(item, count)| summary.add(item, count))?;
-                self.summarize(&summary)?
+                self.summarize(&mut summary)?
             }
         })
     }

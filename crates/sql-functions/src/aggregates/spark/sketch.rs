@@ -3,7 +3,6 @@
 //! Estimates between 2.5 and 5 times the number of registers are biased. Spark looks the bias up in a table of simulation
 //! results, and this sketch computes it.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef};
@@ -17,12 +16,18 @@ use crate::scalar::scalar_functions;
 
 /// Spark's table of biases ends at this size.
 const MAX_CORRECTED_INDEX_BITS: u32 = 18;
+/// A slot without a register. No reduced hash has all its bits set.
+const EMPTY_SLOT: u64 = u64::MAX;
+const MIN_SLOTS: usize = 16;
 
 #[derive(Debug, Clone)]
 pub(super) struct DistinctSketch {
     index_bits: u32,
     /// The lowest hash of each register that is in use. It has the most leading zeros after the index.
-    pub(super) registers: BTreeMap<u32, u64>,
+    ///
+    /// This is a table with linear probing, which grows until each register has its own slot.
+    slots: Vec<u64>,
+    register_count: usize,
 }
 
 impl DistinctSketch {
@@ -34,7 +39,8 @@ impl DistinctSketch {
         }
         Ok(Self {
             index_bits: (2.0 * math::ln(1.106 / relative_error) / std::f64::consts::LN_2).ceil() as u32,
-            registers: BTreeMap::new(),
+            slots: Vec::new(),
+            register_count: 0,
         })
     }
 
@@ -44,15 +50,41 @@ impl DistinctSketch {
         hash - remainder + remainder.checked_ilog2().map_or(0, |bit| 1_u64 << bit)
     }
 
+    /// Adds a [reduced](Self::reduce_hash) hash.
     pub(super) fn add(&mut self, hash: u64) {
-        let lowest = self.registers.entry((hash >> (64 - self.index_bits)) as u32).or_insert(hash);
-        *lowest = hash.min(*lowest);
+        if 2 * self.register_count >= self.slots.len() && self.slots.len() < 1 << self.index_bits {
+            let grown = vec![EMPTY_SLOT; MIN_SLOTS.max(2 * self.slots.len())];
+            let previous = std::mem::replace(&mut self.slots, grown);
+            self.register_count = 0;
+            previous.into_iter().filter(|hash| *hash != EMPTY_SLOT).for_each(|hash| self.add(hash));
+        }
+
+        let shift = 64 - self.index_bits;
+        let mask = self.slots.len() - 1;
+        let mut position = (hash >> shift) as usize & mask;
+        while self.slots[position] != EMPTY_SLOT && self.slots[position] >> shift != hash >> shift {
+            position = (position + 1) & mask;
+        }
+        self.register_count += usize::from(self.slots[position] == EMPTY_SLOT);
+        self.slots[position] = self.slots[position].min(hash);
+    }
+
+    /// Returns the lowest hash of each register that is in use, in no particular order.
+    pub(super) fn registers(&self) -> impl Iterator<Item = u64> {
+        self.slots.iter().copied().filter(|hash| *hash != EMPTY_SLOT)
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        size_of_val(self.slots.as_slice())
     }
 
     pub(super) fn estimate(&self) -> i64 {
         let size = f64::from(1_u32 << self.index_bits);
-        let empty = size - self.registers.len() as f64;
-        let ranks = self.registers.values().map(|hash| (hash << self.index_bits).leading_zeros().min(64 - self.index_bits) + 1);
+        let empty = size - self.register_count as f64;
+        // The rounding of the sum must not depend on the order in which the registers were added.
+        let mut registers: Vec<u64> = self.registers().collect();
+        registers.sort_unstable();
+        let ranks = registers.iter().map(|hash| (hash << self.index_bits).leading_zeros().min(64 - self.index_bits) + 1);
         let harmonic_sum = ranks.fold(empty, |sum, rank| sum + 1.0 / (1_u64 << rank) as f64);
         let alpha = match self.index_bits {
             4 => 0.673,
@@ -98,4 +130,34 @@ pub(super) fn hash_values(values: &ArrayRef) -> Result<ArrayRef> {
         config_options: Arc::clone(&OPTIONS),
     })?;
     hashes.into_array(values.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn each_register_keeps_its_lowest_hash_while_the_table_grows() -> Result<()> {
+        for relative_error in [0.39, 0.05, 0.01] {
+            let mut sketch = DistinctSketch::new(relative_error)?;
+            let mut expected = BTreeMap::new();
+            for number in 0..=8192_u64 {
+                // The first hash has all its bits set.
+                let hash = sketch.reduce_hash(!number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+                sketch.add(hash);
+                let lowest = expected.entry(hash >> (64 - sketch.index_bits)).or_insert(hash);
+                *lowest = hash.min(*lowest);
+
+                if number.is_power_of_two() {
+                    let mut registers: Vec<u64> = sketch.registers().collect();
+                    registers.sort_unstable();
+                    assert!(registers.iter().eq(expected.values()), "{relative_error} {number}");
+                    assert_eq!(sketch.register_count, expected.len());
+                }
+            }
+        }
+        Ok(())
+    }
 }
