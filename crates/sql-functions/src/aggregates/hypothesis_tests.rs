@@ -3,6 +3,7 @@
 //! Each test has a function for its statistic and one, ending in `_p`, for its p-value. All rows of a group are
 //! sorted, so the result does not depend on row order.
 
+mod label;
 mod statistics;
 
 use std::sync::{Arc, LazyLock};
@@ -19,6 +20,7 @@ use sheaf_numeric::distributions::normal_cdf;
 use sheaf_sql_spill::record_sort::RecordSorter;
 
 use super::min_max_total_order::to_sort_key;
+use label::CategoryLabel;
 
 /// The statistic that a test computes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -193,8 +195,8 @@ fn read_rows<T>(batches: impl Iterator<Item = ArrayRef>, read: fn(&[ArrayRef], u
     })
 }
 
-fn read_text(column: &ArrayRef, row: usize) -> Vec<u8> {
-    column.as_string::<i32>().value(row).into()
+fn read_text(column: &ArrayRef, row: usize) -> CategoryLabel {
+    CategoryLabel::new(column.as_string::<i32>().value(row).as_bytes())
 }
 
 fn read_finite(column: &ArrayRef, row: usize) -> Option<f64> {

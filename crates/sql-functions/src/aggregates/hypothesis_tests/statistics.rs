@@ -1,6 +1,6 @@
 //! Test statistics and p-values, computed in passes over sorted rows that need not fit in memory.
 //!
-//! Floats are stored as their integer sort keys, and strings as bytes.
+//! Floats are stored as their integer sort keys.
 
 use datafusion::common::{Result, exec_err};
 use sheaf_numeric::association::{HypothesisTestResult, anova_f_test};
@@ -9,11 +9,12 @@ use sheaf_numeric::math::ln;
 use sheaf_numeric::moments::{JointMoments, WeightedMoments};
 use sheaf_sql_spill::record_sort::{RecordSorter, SortedRecords, count_ties};
 
+use super::label::CategoryLabel;
 use crate::aggregates::min_max_total_order::{from_sort_key, to_sort_key};
 
 type NumberPairs<'a> = SortedRecords<'a, (i64, i64)>;
-type LabeledNumbers<'a> = SortedRecords<'a, (Vec<u8>, i64)>;
-type CategoryPairs<'a> = SortedRecords<'a, (Vec<u8>, Vec<u8>)>;
+type LabeledNumbers<'a> = SortedRecords<'a, (CategoryLabel, i64)>;
+type CategoryPairs<'a> = SortedRecords<'a, (CategoryLabel, CategoryLabel)>;
 
 /// The result of a test that is not defined for its input.
 pub(super) const UNDEFINED: HypothesisTestResult = HypothesisTestResult { statistic: f64::NAN, p_value: f64::NAN };
@@ -261,7 +262,8 @@ mod tests {
             assert_close(pearson(pairs.iter().map(decode_pair)), 0.8452239885871087, 0.0020737820624458494);
             assert_close(spearman(sorter, &pairs)?, 0.7733068422186772, 0.008698196002964701);
             assert_close(kendall(sorter, &pairs)?, 0.5542570966186618, 0.03392858144828782);
-            let samples = x.iter().map(|x| (vec![b'a'], *x)).chain(y[..7].iter().map(|y| (vec![b'b'], *y)));
+            let samples =
+                x.iter().map(|x| (CategoryLabel::new(b"a"), *x)).chain(y[..7].iter().map(|y| (CategoryLabel::new(b"b"), *y)));
             assert!((kolmogorov_smirnov(sorter, &sorter.sort(samples)?)?.statistic - 0.2571428571428571).abs() < 1e-15);
             assert!(pearson([(1.0, 2.0)].into_iter()).statistic.is_nan());
             assert!(kolmogorov_smirnov(sorter, &sorter.sort(std::iter::empty())?)?.p_value.is_nan());
