@@ -42,13 +42,13 @@ impl BuildKeys {
         Arc::clone(&self.range) as _
     }
 
-    /// Returns which values may be keys, or `None` if that is unknown. The answer for a null is arbitrary.
-    pub(super) fn find_candidates(&self, values: &dyn Array) -> Option<BooleanBuffer> {
+    /// Returns which of the selected values may be keys, or `None` if that is unknown. The answer for a null is arbitrary.
+    pub(super) fn find_candidates(&self, values: &dyn Array, selected: &BooleanBuffer) -> Option<BooleanBuffer> {
         let bitmap = self.bitmap.get()?;
         match values.data_type() {
-            DataType::Int32 => Some(bitmap.test(values.as_primitive::<Int32Type>().values())),
-            DataType::Date32 => Some(bitmap.test(values.as_primitive::<Date32Type>().values())),
-            DataType::Int64 => Some(bitmap.test(values.as_primitive::<Int64Type>().values())),
+            DataType::Int32 => Some(bitmap.test(values.as_primitive::<Int32Type>().values(), selected)),
+            DataType::Date32 => Some(bitmap.test(values.as_primitive::<Date32Type>().values(), selected)),
+            DataType::Int64 => Some(bitmap.test(values.as_primitive::<Int64Type>().values(), selected)),
             _ => None,
         }
     }
@@ -87,12 +87,32 @@ impl KeyBitmap {
         Self { min, span, words }
     }
 
-    fn test<T: Copy + Into<i64>>(&self, values: &[T]) -> BooleanBuffer {
-        let mask = self.words.len() - 1;
-        BooleanBuffer::collect_bool(values.len(), |row| {
-            let offset = values[row].into().wrapping_sub(self.min) as u64;
-            (offset <= self.span) & ((self.words[(offset / 64) as usize & mask] >> (offset % 64)) & 1 == 1)
-        })
+    fn test<T: Copy + Into<i64>>(&self, values: &[T], selected: &BooleanBuffer) -> BooleanBuffer {
+        let words = self.words.as_slice();
+        let mask = words.len() - 1;
+        let contains = |value: T| {
+            let offset = value.into().wrapping_sub(self.min) as u64;
+            u64::from(offset <= self.span) & (words[(offset / 64) as usize & mask] >> (offset % 64))
+        };
+
+        let mut results = Vec::with_capacity(values.len().div_ceil(64));
+        for (chunk, mut untested) in values.chunks(64).zip(selected.bit_chunks().iter_padded()) {
+            let mut found = 0_u64;
+            if untested == u64::MAX {
+                // This loop has no branches.
+                for value in chunk.iter().rev() {
+                    found = (found << 1) | contains(*value);
+                }
+                untested = 0;
+            }
+            while untested != 0 {
+                let row = untested.trailing_zeros();
+                found |= contains(chunk[row as usize]) << row;
+                untested &= untested - 1;
+            }
+            results.push(found.to_le());
+        }
+        BooleanBuffer::new(results.into(), 0, values.len())
     }
 }
 
@@ -150,9 +170,24 @@ mod tests {
 
     #[test]
     fn a_bitmap_is_exact_for_close_keys_and_loses_no_distant_one() {
-        let found = KeyBitmap::new(&[-3, 61, 200], -3, 200).test(&[-4, -3, 60, 61, 200, 253, i64::MIN, i64::MAX]);
+        let found = KeyBitmap::new(&[-3, 61, 200], -3, 200)
+            .test(&[-4, -3, 60, 61, 200, 253, i64::MIN, i64::MAX], &BooleanBuffer::new_set(8));
         assert_eq!(found.set_indices().collect::<Vec<_>>(), [1, 3, 4]);
         let keys = [i64::MIN, -1, 1 << 40, i64::MAX];
-        assert_eq!(KeyBitmap::new(&keys, i64::MIN, i64::MAX).test(&keys).count_set_bits(), keys.len());
+        assert_eq!(
+            KeyBitmap::new(&keys, i64::MIN, i64::MAX).test(&keys, &BooleanBuffer::new_set(4)).count_set_bits(),
+            keys.len()
+        );
+    }
+
+    #[test]
+    fn only_selected_rows_are_candidates() {
+        let bitmap = KeyBitmap::new(&[0, 3], 0, 3);
+        for rows in [0, 63, 64, 65, 200] {
+            let values: Vec<i32> = (0..rows).map(|row| row % 5).collect();
+            let is_selected = |row: usize| row < 64 || row % 3 == 1;
+            let found = bitmap.test(&values, &BooleanBuffer::collect_bool(values.len(), is_selected));
+            assert!(found.iter().eq((0..values.len()).map(|row| is_selected(row) && matches!(values[row], 0 | 3))), "{rows}");
+        }
     }
 }

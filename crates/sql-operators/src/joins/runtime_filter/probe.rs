@@ -51,8 +51,7 @@ fn filter_batch(batch: &RecordBatch, filters: &mut [KeyFilter]) -> Result<Record
     for filter in filters {
         if filter.batches_to_skip > 0 {
             filter.batches_to_skip -= 1;
-        } else if let Some(candidates) = filter.keys.find_candidates(batch.column(filter.column)) {
-            let remaining = &selected & &candidates;
+        } else if let Some(remaining) = filter.keys.find_candidates(batch.column(filter.column), &selected) {
             if 4 * remaining.count_set_bits() < 3 * selected.count_set_bits() {
                 selected = remaining;
             } else {

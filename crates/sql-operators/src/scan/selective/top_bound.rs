@@ -90,21 +90,20 @@ impl TopBound {
         passes: &BooleanBuffer,
         best_keys: &mut Option<ArrayRef>,
     ) -> Result<BooleanBuffer> {
-        // The scan may have string views, which would keep their pages in memory.
-        let keys = cast(keys, &self.data_type)?;
-        let candidates = passes & &self.test(&keys)?;
+        let candidates = passes & &self.test(keys)?;
         if candidates.count_set_bits() == 0 {
             return Ok(candidates);
         }
 
         let earlier = best_keys.take().unwrap_or_else(|| new_empty_array(&self.data_type));
-        let added = filter(&keys, &BooleanArray::new(candidates.clone(), None))?;
+        // The scan may have string views, which would keep their pages in memory.
+        let added = cast(&filter(keys, &BooleanArray::new(candidates.clone(), None))?, &self.data_type)?;
         let best = sort_limit(&concat(&[earlier.as_ref(), added.as_ref()])?, Some(self.options), Some(self.rows))?;
         if best.len() == self.rows {
             self.tighten(ScalarValue::try_from_array(&best, self.rows - 1)?);
         }
         *best_keys = Some(best);
-        Ok(&candidates & &self.test(&keys)?)
+        Ok(&candidates & &self.test(keys)?)
     }
 
     /// Returns which keys reach the bound.
@@ -112,6 +111,7 @@ impl TopBound {
         let Some(bound) = self.current().filter(|bound| self.options.nulls_first || !bound.is_null()) else {
             return Ok(BooleanBuffer::new_set(keys.len()));
         };
+        let bound = bound.cast_to(keys.data_type())?;
         let values = match (bound.is_null(), self.options.descending) {
             (true, _) => BooleanBuffer::new_unset(keys.len()),
             (false, true) => cmp::gt_eq(keys, &bound.to_scalar()?)?.into_parts().0,
