@@ -11,6 +11,7 @@ pub(crate) mod global_windows;
 pub mod inlining_barrier;
 pub(crate) mod join_order;
 mod json_fields;
+mod outer_joins;
 pub(crate) mod shifted_sums;
 
 use std::sync::Arc;

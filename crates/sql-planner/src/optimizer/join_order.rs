@@ -21,6 +21,7 @@ use sheaf_sql_core::traversal::TreeTraversal;
 use sheaf_sql_operators::expressions::short_circuit::can_fail;
 
 use super::cardinality::{ColumnEstimate, RowEstimate, estimate_join, estimate_plan};
+use super::outer_joins::eliminate_outer_joins;
 
 /// The written order must handle more than this many times the rows of another order, counting inputs and results.
 const MIN_GAIN: f64 = 1.5;
@@ -30,7 +31,7 @@ pub(crate) fn reorder_joins(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     if !plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_))))? {
         return Ok(None);
     }
-    Ok(Some(reorder_trees(plan.clone())?.data))
+    Ok(Some(reorder_trees(eliminate_outer_joins(plan.clone())?)?.data))
 }
 
 fn reorder_trees(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -75,7 +76,7 @@ fn is_join_tree(mut node: &LogicalPlan) -> Result<bool> {
     }
 }
 
-fn as_column(expr: &Expr) -> Option<&Column> {
+pub(super) fn as_column(expr: &Expr) -> Option<&Column> {
     match expr {
         Expr::Alias(alias) if alias.metadata.is_none() => as_column(&alias.expr),
         _ => expr.try_as_col(),

@@ -130,6 +130,27 @@ async fn joins_below_an_outer_join_are_reordered() {
 }
 
 #[tokio::test]
+async fn an_outer_join_whose_padded_rows_cannot_match_is_reordered() {
+    for items in ["sales s LEFT JOIN items", "items RIGHT JOIN sales s", "sales s FULL JOIN items"] {
+        let from = format!("{items} ON s.item = items.id JOIN kinds ON kind = kinds.id WHERE kinds.name = 'n1'");
+        // A full join still keeps the items without sales.
+        let join_rows = if items.contains("FULL") { [2000, 400] } else { [4, 400] };
+        check(&from, |id| id / 100 % 5 == 1, &join_rows).await;
+    }
+}
+
+#[tokio::test]
+async fn an_outer_join_stays_if_its_padded_rows_can_match() {
+    // Only the first 100 sales have a partner. The key is on the preserved side, or is not null for the padded rows.
+    let outer = "sales s LEFT JOIN days ON s.id = days.id";
+    for key in ["s.shop", "coalesce(days.id, 0) % 5"] {
+        check(&format!("{outer} JOIN shops ON {key} = shops.id"), |_| true, &[2000, 2000]).await;
+    }
+    let only_null = "(SELECT nullif(id, 0) AS id FROM shops WHERE id = 0) n";
+    check(&format!("{outer} JOIN {only_null} ON days.id IS NOT DISTINCT FROM n.id"), |id| id >= 100, &[2000, 1900]).await;
+}
+
+#[tokio::test]
 async fn the_written_order_stays_if_another_gains_little() {
     check(&format!("{SALES_IN_SHOPS} JOIN days ON s.day = days.id WHERE period < 8"), |id| id % 100 < 80, &[2000, 1600]).await;
 }
