@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Float32Type, Float64Type, Int64Type, Schema};
+use arrow::datatypes::{DataType, Float32Type, Float64Type, Int32Type, Int64Type, Schema};
 use parquet::basic::{Compression, Encoding};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 
@@ -48,6 +48,7 @@ fn is_high_cardinality(column: &ArrayRef, rows: usize) -> bool {
         DataType::Float32 => {
             rarely_repeats(column.as_primitive::<Float32Type>().iter().flatten().take(SAMPLE_SIZE).map(f32::to_bits), rows)
         }
+        DataType::Int32 => rarely_repeats(column.as_primitive::<Int32Type>().iter().flatten().take(SAMPLE_SIZE), rows),
         DataType::Int64 => rarely_repeats(column.as_primitive::<Int64Type>().iter().flatten().take(SAMPLE_SIZE), rows),
         // This cast changes only the type.
         DataType::Timestamp(..) => cast(column, &DataType::Int64).is_ok_and(|ticks| is_high_cardinality(&ticks, rows)),
@@ -76,7 +77,7 @@ fn rarely_repeats<T: Hash + Eq>(sample: impl Iterator<Item = T>, rows: usize) ->
 mod tests {
     use std::sync::Arc;
 
-    use arrow::array::Float64Array;
+    use arrow::array::{Float64Array, Int32Array};
 
     use super::*;
 
@@ -89,5 +90,8 @@ mod tests {
         assert!(is_high_cardinality(&cycling(250), 8_000) && !is_high_cardinality(&cycling(250), 65_536));
         assert!(!is_high_cardinality(&cycling(10), 300));
         assert!(!is_high_cardinality(&cycling(1000).slice(0, 100), 100));
+
+        let integers = |count: i32| Arc::new(Int32Array::from_iter_values((0..1000).map(|n| n % count))) as ArrayRef;
+        assert!(is_high_cardinality(&integers(1000), 1 << 20) && !is_high_cardinality(&integers(10), 1 << 20));
     }
 }
