@@ -77,6 +77,24 @@ fn models_and_outputs_are_synced_and_intermediate_files_are_not() {
 }
 
 #[test]
+fn an_embedded_cluster_stores_no_journal() {
+    // The profile of this many columns is too large for the Raft log.
+    let sheaf = SheafRunner::new(crate::program());
+    let columns = (0..30).map(|column| format!("x{column}")).collect::<Vec<_>>().join(",");
+    let format_row = |row: usize| (0..30).map(|column| format!("{}.5,", row * (column + 3) % 499)).collect::<String>();
+    let rows: String = (0..500).map(|row| format!("{}{}\n", format_row(row), row % 7)).collect();
+    sheaf.write("rows.csv", &format!("{columns},y\n{rows}"));
+    let sections = "tables: {rows: rows.csv}\ncolumns: {target: y}\ntrain: {algorithm: linear_regression, l2: 1}";
+    sheaf.write("job.yaml", &format!("version: 1\nname: m\n{sections}\n"));
+    sheaf.run_job("job.yaml", "store", &[]);
+
+    let documents = std::fs::read_dir(sheaf.folder().join("store/objects")).unwrap();
+    let documents: Vec<String> = documents.map(|entry| std::fs::read_to_string(entry.unwrap().path()).unwrap()).collect();
+    assert!(documents.iter().any(|text| text.contains("x29")));
+    assert!(!documents.iter().any(|text| text.contains("\"first_phase\"")));
+}
+
+#[test]
 fn a_model_trained_in_one_process_without_parquet_has_the_hash_of_three_workers_and_of_parquet_shards() {
     let sheaf = sheaf_with_job("");
     let expected = sheaf.run_job("job.yaml", "three", &["--workers", "3", "--threads", "1"]).sha256();

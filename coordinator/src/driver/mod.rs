@@ -441,10 +441,14 @@ impl JobDriver {
         let open =
             self.open_phase.as_ref().ok_or_else(|| ExecutionError::internal("a phase was finished that was not entered"))?;
         let seconds = open.seconds();
-        let (warnings, timings) = (self.warnings[open.first_warning..].to_vec(), self.timings[open.first_timing..].to_vec());
-        let run = self.journal.current_run();
-        let document =
-            self.context.documents.put_unless_small(&JournaledPhase { value, run, warnings, timings, seconds }).await?;
+        // The job of an embedded cluster never resumes, so nothing would read its journal.
+        let mut document = String::new();
+        if self.context.is_durable {
+            let warnings = self.warnings[open.first_warning..].to_vec();
+            let timings = self.timings[open.first_timing..].to_vec();
+            let phase = JournaledPhase { value, run: self.journal.current_run(), warnings, timings, seconds };
+            document = self.context.documents.put_unless_small(&phase).await?;
+        }
         let entry = ClusterLogEntry::PhaseFinished { job: self.job.clone(), number: self.phase_number, document, now: now() };
         self.context.propose(entry).await?;
         crash::crash_point("after-journal");
