@@ -20,6 +20,14 @@ ORDER BY a, b NULLS FIRST, c DESC;
 -- correct: 2; 3; NULL
 SELECT max(nullif(k, 1)) OVER (ORDER BY k) AS m FROM items ORDER BY m NULLS LAST;
 
+-- case: negative_zero_dropped_by_top_k
+-- A top-k sort puts -0.0 before 0.0, but its filter takes them as equal.
+-- Upstream: no report found; related: apache/datafusion#22490
+-- workaround: crates/sql-operators/src/workarounds/top_float_keys.rs
+-- actual: 0
+-- correct: 20000
+SELECT value FROM range(40000) ORDER BY round(CASE WHEN value < 20000 THEN 0.2 ELSE -0.2 END), value LIMIT 1;
+
 -- case: nan_pruned_by_statistics
 -- Parquet statistics omit NaN, so pruning drops rows that match.
 -- Upstream: apache/datafusion#15812

@@ -29,6 +29,7 @@ use crate::sort::substitute_sort;
 use crate::string_views::carry_string_views;
 use crate::window::list_window::substitute_list_window;
 use crate::window::{restrict_window_to_marked_rows, substitute_sliding_window};
+use crate::workarounds::top_float_keys::substitute_top_sort;
 
 /// Returns `plan` with faster operators substituted where possible. Scans of snapshots cannot run without it.
 pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -63,7 +64,10 @@ pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
     let substituted = substituted
         .data
         .transform_up(|node| Ok(substitute_range_join(&node)?.map_or_else(|| Transformed::no(node), Transformed::yes)))?;
-    snapshot_files::resolve_files(substitute_selective_scans(substituted.data)?)
+    // A selective scan needs the planned key of its top-N.
+    let substituted = substitute_selective_scans(substituted.data)?
+        .transform_up(|node| Ok(substitute_top_sort(&node)?.map_or_else(|| Transformed::no(node), Transformed::yes)))?;
+    snapshot_files::resolve_files(substituted.data)
 }
 
 #[cfg(test)]

@@ -5,3 +5,4 @@ pub(crate) mod lambda_variables;
 pub(crate) mod pushdown_guards;
 pub mod require_single_partition;
 pub mod reset_equivalence_properties;
+pub(crate) mod top_float_keys;
