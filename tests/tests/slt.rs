@@ -32,6 +32,11 @@ use files::FileScriptBackend;
 trait SqlBackend: Send + Sync {
     /// Returns the schema and rows of a query, or the complete error message that a user would see.
     fn run(&self, sql: &str) -> Result<(SchemaRef, Vec<RecordBatch>), String>;
+
+    /// Returns the name that `onlyif` selects.
+    fn name(&self) -> &'static str {
+        "cluster"
+    }
 }
 
 /// 2026-11-01T12:34:56.789Z.
@@ -112,6 +117,11 @@ impl SqlBackend for LocalBackend {
         let thread = std::thread::Builder::new().stack_size(16 << 20);
         std::thread::scope(|threads| thread.spawn_scoped(threads, run).unwrap().join().unwrap())
     }
+
+    /// This backend runs DataFusion's operators, without the replacements that workers make.
+    fn name(&self) -> &'static str {
+        "datafusion"
+    }
 }
 
 /// The column types of an slt file.
@@ -184,7 +194,7 @@ impl DB for Database {
     }
 
     fn engine_name(&self) -> &str {
-        "sheaf"
+        self.0.name()
     }
 }
 

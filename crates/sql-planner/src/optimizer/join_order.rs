@@ -21,7 +21,7 @@ use sheaf_sql_core::traversal::TreeTraversal;
 use sheaf_sql_operators::expressions::short_circuit::can_fail;
 
 use super::cardinality::{ColumnEstimate, RowEstimate, estimate_join, estimate_plan};
-use super::outer_joins::eliminate_outer_joins;
+use super::outer_joins::{as_column, eliminate_outer_joins};
 
 /// The written order must handle more than this many times the rows of another order, counting inputs and results.
 const MIN_GAIN: f64 = 1.5;
@@ -73,13 +73,6 @@ fn is_join_tree(mut node: &LogicalPlan) -> Result<bool> {
             }
             _ => return Ok(false),
         };
-    }
-}
-
-pub(super) fn as_column(expr: &Expr) -> Option<&Column> {
-    match expr {
-        Expr::Alias(alias) if alias.metadata.is_none() => as_column(&alias.expr),
-        _ => expr.try_as_col(),
     }
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{JoinType, NullEquality, Result};
+use datafusion::common::{Column, JoinType, NullEquality, Result};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use sheaf_sql_core::traversal::TreeTraversal;
 
@@ -29,8 +29,16 @@ pub(super) fn eliminate_outer_joins(plan: LogicalPlan) -> Result<LogicalPlan> {
     plan.transform_down(rewrite).data()
 }
 
+/// Returns the column that an expression only passes on or renames.
+pub(super) fn as_column(expr: &Expr) -> Option<&Column> {
+    match expr {
+        Expr::Alias(alias) if alias.metadata.is_none() => as_column(&alias.expr),
+        _ => expr.try_as_col(),
+    }
+}
+
 fn find_column(expr: &Expr, input: &LogicalPlan) -> Option<usize> {
-    input.schema().maybe_index_of_column(super::join_order::as_column(expr)?)
+    input.schema().maybe_index_of_column(as_column(expr)?)
 }
 
 /// Follows an output column down to its table, and keeps the joins on the way from padding it with nulls.
