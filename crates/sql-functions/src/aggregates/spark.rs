@@ -19,7 +19,7 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::{AggregateOrderSensitivity, format_state_name};
-use datafusion::logical_expr::{Accumulator, AggregateUDFImpl, Documentation, GroupsAccumulator, Signature};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, GroupsAccumulator, Signature};
 
 use crate::polymorphic::{ANY_ARGUMENTS, CallTypes, FunctionEntry, NamedFunction, ResolveTypes, VARIADIC};
 use crate::values::datum::{Datum, build_array};
@@ -95,6 +95,11 @@ pub(crate) const FUNCTIONS: &[FunctionEntry<Kind>] = &[
 /// Returns whether `name` is one of these functions, all of which are deterministic.
 pub fn is_spark_aggregate(name: &str) -> bool {
     find_entry(name).is_some()
+}
+
+/// Returns one of these functions by name.
+pub fn find_spark_aggregate(name: &str) -> Option<AggregateUDF> {
+    find_entry(name).map(|entry| AggregateUDF::from(entry.with_name(name.to_owned())))
 }
 
 fn find_entry(name: &str) -> Option<&'static FunctionEntry<Kind>> {

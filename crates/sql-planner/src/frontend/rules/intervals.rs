@@ -2,15 +2,23 @@
 //!
 //! Arrow compares months, then days, then nanoseconds, and would consider 30 hours shorter than one day.
 
+use std::sync::Arc;
+
 use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{Column, DFSchema, Result};
+use datafusion::functions::core::expr_fn::{get_field, r#struct};
 use datafusion::functions_aggregate::first_last;
-use datafusion::logical_expr::expr::{AggregateFunction, Between, BinaryExpr, InList};
+use datafusion::logical_expr::expr::{AggregateFunction, Between, BinaryExpr, InList, WindowFunction};
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator, cast};
+use datafusion::logical_expr::{
+    Expr, ExprSchemable, LogicalPlan, Operator, Projection, SortExpr, WindowFunctionDefinition, cast, when,
+};
 use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
+use sheaf_sql_functions::aggregates::spark::find_spark_aggregate;
 use sheaf_sql_functions::default_dialect::interval_length::interval_length;
+
+const MIXED_UNITS: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
 /// Rewrites the interval keys of a sort node to sort by length.
 pub(super) fn rewrite_sort_keys(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -22,6 +30,11 @@ pub(super) fn rewrite_sort_keys(node: LogicalPlan) -> Result<Transformed<Logical
         true => Ok(Transformed::yes(length_expr(expr, &schema)?)),
         false => Ok(Transformed::no(expr)),
     })
+}
+
+/// Replaces the intervals among sort keys by their lengths.
+pub(super) fn order_by_length(keys: &mut [SortExpr], schema: &DFSchema) -> Result<()> {
+    keys.iter_mut().try_for_each(|key| replace_by_length(&mut key.expr, schema))
 }
 
 /// Rewrites the interval comparisons in `expr` to compare lengths.
@@ -43,12 +56,41 @@ fn compare_by_length(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>>
             let values = list.list.into_iter().map(|e| length_expr(e, schema)).collect::<Result<_>>()?;
             Ok(Transformed::yes(Expr::InList(InList::new(Box::new(length_expr(*list.expr, schema)?), values, list.negated))))
         }
+        Expr::InSubquery(mut test) if any_interval([&*test.expr], schema) => {
+            compare_with_subquery(&mut test.expr, schema, &mut test.subquery.subquery)?;
+            Ok(Transformed::yes(Expr::InSubquery(test)))
+        }
+        Expr::SetComparison(mut test) if any_interval([&*test.expr], schema) => {
+            compare_with_subquery(&mut test.expr, schema, &mut test.subquery.subquery)?;
+            Ok(Transformed::yes(Expr::SetComparison(test)))
+        }
+        Expr::ScalarFunction(ref call)
+            if matches!(call.name(), "greatest" | "least") && expr.get_type(schema).is_ok_and(|result| result == MIXED_UNITS) =>
+        {
+            let with_length = |argument: &Expr| {
+                let interval = cast(argument.clone(), MIXED_UNITS);
+                when(interval.clone().is_not_null(), r#struct(vec![length_expr(interval.clone(), schema)?, interval])).end()
+            };
+            Ok(Transformed::yes(get_field(call.func.call(call.args.iter().map(with_length).collect::<Result<_>>()?), "c1")))
+        }
         other => Ok(Transformed::no(other)),
     }
 }
 
-/// Rewrites `min`, `max` and `count(DISTINCT …)` of intervals to use their lengths.
+fn compare_with_subquery(value: &mut Expr, schema: &DFSchema, subquery: &mut Arc<LogicalPlan>) -> Result<()> {
+    let to_length = |column: Column| Ok(length_expr(Expr::Column(column.clone()), subquery.schema())?.alias(column.name));
+    let lengths = subquery.schema().columns().into_iter().map(to_length).collect::<Result<_>>()?;
+    *subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(lengths, Arc::clone(subquery))?));
+    replace_by_length(value, schema)
+}
+
+/// Rewrites an aggregate that orders or counts intervals to use their lengths.
 pub(super) fn rewrite_aggregate(call: &mut AggregateFunction, schema: &DFSchema) -> Result<()> {
+    // A DISTINCT aggregate can be ordered only by its argument.
+    if !call.params.distinct {
+        order_by_length(&mut call.params.order_by, schema)?;
+    }
+    rewrite_key_argument(call.func.name(), &mut call.params.args, schema)?;
     if !any_interval(&call.params.args, schema) {
         return Ok(());
     }
@@ -61,13 +103,41 @@ pub(super) fn rewrite_aggregate(call: &mut AggregateFunction, schema: &DFSchema)
             call.func = first_last::first_value_udaf();
         }
         ("count", _) if call.params.distinct => {
-            for argument in &mut call.params.args {
-                if any_interval([&*argument], schema) {
-                    *argument = length_expr(std::mem::take(argument), schema)?;
-                }
-            }
+            call.params.args.iter_mut().try_for_each(|argument| replace_by_length(argument, schema))?;
         }
         _ => {}
+    }
+    Ok(())
+}
+
+/// Rewrites a window function that orders intervals to use their lengths.
+pub(super) fn rewrite_window(call: &mut WindowFunction, has_range_offset: bool, schema: &DFSchema) -> Result<()> {
+    // DataFusion rejects a RANGE frame with an offset over intervals. Over their lengths, it would misread the offset.
+    if !has_range_offset {
+        order_by_length(&mut call.params.order_by, schema)?;
+    }
+    if matches!(call.fun.name(), "min" | "max")
+        && any_interval(&call.params.args, schema)
+        && let Some(by_key) = find_spark_aggregate(&format!("{}_by", call.fun.name()))
+    {
+        call.fun = WindowFunctionDefinition::AggregateUDF(Arc::new(by_key));
+        call.params.args.extend_from_within(..);
+        (call.params.distinct, call.params.null_treatment) = (false, None);
+    }
+    rewrite_key_argument(call.fun.name(), &mut call.params.args, schema)
+}
+
+/// Makes `min_by` and `max_by` compare the lengths of interval keys.
+fn rewrite_key_argument(function: &str, args: &mut [Expr], schema: &DFSchema) -> Result<()> {
+    match (function.trim_start_matches("spark_"), args) {
+        ("min_by" | "max_by", [_, key]) => replace_by_length(key, schema),
+        _ => Ok(()),
+    }
+}
+
+fn replace_by_length(expr: &mut Expr, schema: &DFSchema) -> Result<()> {
+    if any_interval([&*expr], schema) {
+        *expr = length_expr(std::mem::take(expr), schema)?;
     }
     Ok(())
 }
@@ -87,6 +157,6 @@ fn any_interval<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &DFSchema
 fn length_expr(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(match expr.get_type(schema)? {
         DataType::Interval(_) | DataType::Duration(_) | DataType::Null => interval_length().call(vec![expr]),
-        _ => interval_length().call(vec![cast(expr, DataType::Interval(IntervalUnit::MonthDayNano))]),
+        _ => interval_length().call(vec![cast(expr, MIXED_UNITS)]),
     })
 }

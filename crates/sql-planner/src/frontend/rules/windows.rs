@@ -21,9 +21,9 @@ use sheaf_sql_functions::aggregates::{min_max_total_order, sorted_distinct_agg};
 use sheaf_sql_functions::workarounds::window_ignore_nulls::with_null_treatment;
 
 use super::aggregates::{AggregateClass, classify_aggregate};
-use super::reject;
 use super::required_columns::{RequiredColumns, required_input_columns};
 use super::tie_breaking::break_ties_by_columns;
+use super::{intervals, reject};
 
 /// Window functions that number rows or select one.
 const ROW_BASED_FUNCTIONS: [&str; 8] =
@@ -65,6 +65,9 @@ fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns) -> Result
         Expr::WindowFunction(call) => call,
         other => return Ok(other),
     };
+    let has_range_offset =
+        call.params.window_frame.units == WindowFrameUnits::Range && has_value_offset(&call.params.window_frame);
+    intervals::rewrite_window(&mut call, has_range_offset, node.input.schema())?;
     call.params.window_frame = with_typed_bounds(&call.params.window_frame, &call.params.order_by, node.input.schema())?;
     let needs_total_order = match order_requirement(&mut call)? {
         OrderRequirement::Unconstrained => false,
