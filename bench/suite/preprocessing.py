@@ -95,8 +95,8 @@ def build_command(system: str, task: Task, arguments: argparse.Namespace) -> lis
     if engine not in arguments.programs or task.calls:
         own = replace(task, sql=task.workload.variants.get(engine) or task.sql)
         return [sys.executable, "-m", "queries", SHEAF if engine == BASELINE else engine, json.dumps(asdict(own))]
-    # Without `--workers`, Sheaf starts its default embedded cluster.
-    shape = ["--workers", str(workers)] if workers > 1 else []
+    # Without `--workers`, Sheaf starts its default embedded cluster. Release 0.5.0 needs the flag.
+    shape = ["--workers", str(workers)] if workers > 1 or find_version(engine, arguments) == "sheaf 0.5.0" else []
     shape += ["--threads", str(max(1, CORES // workers))]
     shape += ["--memory", arguments.memory] if arguments.memory else []
     return [str(arguments.programs[engine].resolve()), *sheaf.prepare_arguments(task, shape)]
