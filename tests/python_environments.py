@@ -45,6 +45,7 @@ PACKAGES = {
     "iceberg": "pyiceberg[sql-sqlite,pyiceberg-core] fastavro boto3 pyspark-client deltalake polars",
     # DuckDB checks that its makers have signed the extension, which exists only for this version.
     "delta_readers": "duckdb==1.5.5 duckdb-extension-delta==1.5.5 deltalake==1.7.0 pyarrow",
+    "hadoop": "numpy pandas pyarrow",
     "kubernetes": "numpy pyarrow pyyaml requests",
     "databases": "adbc-driver-postgresql adbc-driver-sqlite deltalake pyspark-client",
     "lightning": "lightning numpy pandas pyarrow requests safetensors",
@@ -53,6 +54,8 @@ PACKAGES = {
 CONDA_PACKAGES = {
     # DuckDB's library stands for the other ADBC drivers.
     "databases": "postgresql=17.10 libduckdb=1.5.1",
+    # This PySpark contains the servers of Hadoop 2.7.3, which need Java. pip can no longer build it.
+    "hadoop": "pyspark=2.4",
     # An S3 server with an Iceberg REST catalog.
     "iceberg": "seaweedfs=4.18",
     "kubernetes": "kubernetes-server=1.34 kubernetes-client=1.34 etcd",

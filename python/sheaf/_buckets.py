@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Iterable
 
-_BUCKET = re.compile(r"(s3[an]?|gc?s|az|azure|abfss?|wasbs?|https?)://[\w.-]+(@[\w.-]+)?(:\d+)?(?=/|$)")
+_BUCKET = re.compile(r"(s3[an]?|gc?s|az|azure|abfss?|wasbs?|hdfs|https?)://[\w.-]+(@[\w.-]+)?(:\d+)?(?=/|$)")
 _URL = r"""(\w+://[^\s'"`,}\]]+)"""
 _SQL_LOCATION = re.compile(rf"""\b(?:FROM|JOIN|INTO|USING|UPDATE|TABLE|LOCATION)\s+(?:\w+\.)?['"`]{_URL}""", re.I)
 _YAML_VALUE = re.compile(rf""":\s+['"]?{_URL}""")

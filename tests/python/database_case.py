@@ -15,7 +15,7 @@ from unittest import mock
 import adbc_driver_postgresql.dbapi
 import adbc_driver_sqlite
 import pyarrow as pa
-from postgresql_server import PASSWORD, start_postgresql
+from postgresql_server import PASSWORD, Relay, start_postgresql
 from program import PROGRAM
 from standing_cluster import StandingCluster
 
@@ -80,6 +80,7 @@ class DatabaseCase(unittest.TestCase):
         cls.folder = Path(cls.enterClassContext(tempfile.TemporaryDirectory())).resolve()
         cls.enterClassContext(contextlib.chdir(cls.folder))
         uri = cls.enterClassContext(start_postgresql())
+        cls.relay = cls.enterClassContext(Relay(uri))
         cls.database = cls.enterClassContext(adbc_driver_postgresql.dbapi.connect(uri, autocommit=True))
         for statement in SETUP.strip().splitlines():
             cls.execute(statement)
@@ -93,6 +94,9 @@ class DatabaseCase(unittest.TestCase):
         Path("duck.toml").write_text(f"[Driver]\nshared = '{library}'\nentrypoint = 'duckdb_adbc_init'")
         connections = [
             {"name": "crm", "driver": "postgresql", "uri": uri},
+            {"name": "sink", "driver": "postgresql", "uri": uri, "writable": True},
+            {"name": "relayed", "driver": "postgresql", "uri": cls.relay.uri, "writable": True},
+            {"name": "notes", "driver": "sqlite", "uri": str(cls.file), "writable": True},
             {"name": "private", "driver": "postgresql", "uri": uri, "namespaces": ["red"]},
             {"name": "wrong", "driver": "postgresql", "uri": uri.replace(PASSWORD, f"{PASSWORD}2")},
             {"name": "malformed", "driver": "postgresql", "uri": uri.replace(PASSWORD, f"{PASSWORD}%zz")},

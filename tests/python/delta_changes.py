@@ -31,6 +31,8 @@ class Change:
 
 
 class RandomChanges:
+    partition_by = ("day",)
+
     def __init__(self, case, cluster, seed, prefix=""):
         """`prefix` is the location at which the cluster finds the case's folder."""
         self.case, self.cluster, self.rng = case, cluster, random.Random(seed)
@@ -39,13 +41,16 @@ class RandomChanges:
         self.table, self.twin = case.folder / self.name, case.folder / f"twin-{seed}"
         self.jobs = 0
         self.versions = {}
+        self.create()
+
+    def create(self):
         for _ in range(3):
             self.append_with_peer()
 
     def append_with_peer(self):
         rows = self.draw_rows(12)
         for path in (self.table, self.twin):
-            write_deltalake(path, rows, mode="append", partition_by=["day"])
+            write_deltalake(path, rows, mode="append", partition_by=list(self.partition_by))
 
     def draw_rows(self, count, days=(0, 1, 2, None)):
         choose = self.rng.choice

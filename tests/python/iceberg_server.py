@@ -8,6 +8,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from iceberg_peer import KEYS
+from pyiceberg.catalog.rest import RestCatalog
 from seaweedfs import start_server
 
 
@@ -28,3 +29,21 @@ def start_seaweedfs(directory):
 
     with start_server(directory, create_bucket, ["-s3.config=s3.json"]) as addresses:
         yield tuple(f"http://{address}" for address in addresses)
+
+
+def connect_peer(endpoint, uri):
+    """Returns pyiceberg's client of the catalog, after creating the namespace `sales`."""
+    properties = {
+        "rest.sigv4-enabled": "true",
+        "rest.signing-region": KEYS["region"],
+        "rest.signing-name": "s3",
+        "s3.endpoint": endpoint,
+        # The first write waits for new volumes, which takes longer than pyarrow's 3 seconds on a busy machine.
+        "s3.request-timeout": "60",
+        "client.region": KEYS["region"],
+        "client.access-key-id": KEYS["access_key"],
+        "client.secret-access-key": KEYS["secret_key"],
+    }
+    catalog = RestCatalog("lake", uri=uri, prefix="lake", **properties)
+    catalog.create_namespace("sales")
+    return catalog

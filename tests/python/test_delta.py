@@ -198,14 +198,9 @@ class Partitions(DeltaCase):
 
 class Features(DeltaCase):
     def test_unsupported_features_are_named_at_planning(self):
-        generated = column("twice", "long", **{"delta.generationExpression": "id * 2"})
         identity = column("number", "long", **{"delta.identity.start": 1, "delta.identity.step": 1})
-        invariant = column("x", "long", **{"delta.invariants": '{"expression": {"expression": "x > 0"}}'})
         for feature, columns, options in [
-            ("checkConstraints", [ID], {"writer": 3, "settings": {"delta.constraints.positive": "id > 0"}}),
-            ("generatedColumns", [ID, generated], {"writer": 4}),
             ("identityColumns", [ID, identity], {"writer": 6}),
-            ("invariants", [ID, invariant], {}),
             ("someFutureFeature", [ID], {"features": ["someFutureFeature"]}),
         ]:
             self.create(feature, columns, **options)

@@ -19,27 +19,14 @@ from iceberg_peer import (
     local_path,
     training_rows,
 )
-from iceberg_server import start_seaweedfs
-from pyiceberg.catalog.rest import RestCatalog
+from iceberg_server import connect_peer, start_seaweedfs
 
 
 class Tables(IcebergCase):
     @classmethod
     def start_servers(cls):
         endpoint, uri = cls.enterClassContext(start_seaweedfs(cls.folder / "weed"))
-        properties = {
-            "rest.sigv4-enabled": "true",
-            "rest.signing-region": KEYS["region"],
-            "rest.signing-name": "s3",
-            "s3.endpoint": endpoint,
-            # The first write waits for new volumes, which takes longer than pyarrow's 3 seconds on a busy machine.
-            "s3.request-timeout": "60",
-            "client.region": KEYS["region"],
-            "client.access-key-id": KEYS["access_key"],
-            "client.secret-access-key": KEYS["secret_key"],
-        }
-        cls.lake = RestCatalog("lake", uri=uri, prefix="lake", **properties)
-        cls.lake.create_namespace("sales")
+        cls.lake = connect_peer(endpoint, uri)
 
         connection = {"name": "lake", "driver": "iceberg", "uri": uri, "prefix": "lake", "allow_http": True}
         return {

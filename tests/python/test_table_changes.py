@@ -14,15 +14,21 @@ from unittest import mock
 import pyarrow as pa
 import pyarrow.parquet as pq
 from delta_changes import KINDS, ChangeCase, RandomChanges, hold_workers, read_rows
+from delta_features import FeatureChanges
 from delta_peer import DeltaCase, column
 from deltalake import DeltaTable, write_deltalake
 from directory_bucket import DirectoryBucket
 from mock_server import mock_server
+from query_cluster import QueryCluster
 from standing_cluster import StandingCluster, wait_for
 
 FIXTURES = Path(__file__).parents[2] / "tests/slt/files/kept"
 UPSERT = "MERGE INTO t USING s ON t.id = s.id WHEN MATCHED THEN UPDATE SET * WHEN NOT MATCHED THEN INSERT *"
 DAYS = {"id": [1, 2, 3], "day": [1, 2, 2], "n": [10, 20, 30]}
+
+
+def describe(table):
+    table.alter.set_table_description("new")
 
 
 class Changes(ChangeCase):
@@ -51,11 +57,8 @@ class Changes(ChangeCase):
                 changes.check_history()
 
     def has_conflict(self, job):
-        self.cluster.wait_until(lambda: self.cluster.has_ended(job), "the job to end")
-        summary = self.cluster.show(job)
-        if summary["state"] != "succeeded":
-            self.assertRegex(str(summary["error"]), "conflict with another writer.*nothing was published")
-        return summary["state"] != "succeeded"
+        """Returns whether a job, which must succeed, has computed its rows again."""
+        return [phase["name"] for phase in self.cluster.finish(job)["result"]["phases"]].count("plan") > 1
 
     def test_two_writers_are_serializable_in_full_tier(self):
         changes = RandomChanges(self, self.cluster, 10)
@@ -70,29 +73,29 @@ class Changes(ChangeCase):
                 elif "prepare" in first.job:
                     second.apply_with_peer(changes.table)
                     changes.expect(second)
-            failed = {job for job in jobs if self.has_conflict(job)}
-            self.assertLessEqual(len(failed), 1)
-            self.assertFalse(failed & set(changes.list_commits()))
+            repeated = {job for job in jobs if self.has_conflict(job)}
+            self.assertLessEqual(len(repeated), 1)
             changes.expect(*(jobs[job] for job in changes.list_commits() if job in jobs))
-            outcomes.add(bool(failed))
+            outcomes.add(bool(repeated))
         self.assertEqual(outcomes, {False, True})
         changes.check_history()
 
-    def check_conflict(self, table, job, interfere, expected, **settings):
-        """`expected` is the column `n` after both writes, or `None` for a conflict."""
+    def check_conflict(self, table, job, interfere, expected, *, repeats=False, **settings):
+        """`expected` is the column `n` after both writes."""
         self.create_days(table, **settings)
         self.write(table, tables={"t": table}, **job)
         with hold_workers(self.cluster):
             submitted = self.cluster.submit(f"{table}.yaml")
             interfere(DeltaTable(self.folder / table))
-            before = self.read_column(table)
-        self.assertEqual((self.has_conflict(submitted), self.read_column(table)), (not expected, expected or before))
+        self.assertEqual((self.has_conflict(submitted), self.read_column(table)), (repeats, expected), table)
 
     def test_only_a_change_of_a_partition_that_was_read_conflicts(self):
         job = {"prepare": "UPDATE t SET n = n + 1 WHERE day = 2"}
         self.check_conflict("apart", job, lambda table: table.delete("day = 1"), [21, 31])
-        self.check_conflict("phantom", job, lambda table: table.update({"day": "2"}, predicate="day = 1"), None)
-        self.assertEqual(list(self.folder.glob("phantom/run-*")), [])
+        self.check_conflict(
+            "phantom", job, lambda table: table.update({"day": "2"}, predicate="day = 1"), [11, 21, 31], repeats=True
+        )
+        self.assertEqual(len(list(self.folder.glob("phantom/run-*/**/*.parquet"))), 1)
 
     def test_conflicts_follow_the_protocol_in_full_tier(self):
         def append(table):
@@ -103,27 +106,28 @@ class Changes(ChangeCase):
             commit = self.folder / f"relaxed/_delta_log/{1:020}.json"
             commit.write_text(commit.read_text().replace('"commitInfo":{', '"commitInfo":{"isBlindAppend":true,'))
 
-        delete = {"prepare": "DELETE FROM t WHERE id = 2"}
-        self.check_conflict("strict", delete, append, None)
+        self.check_conflict("other_key", {"prepare": "DELETE FROM t WHERE id = 2"}, append, [10, 30, 40])
+        delete = {"prepare": "DELETE FROM t WHERE id IN (2, 4)"}
+        self.check_conflict("strict", delete, append, [10, 30], repeats=True)
         relaxed = {"delta.isolationLevel": "WriteSerializable"}
         self.check_conflict("relaxed", delete, append_blindly, [10, 30, 40], configuration=relaxed)
-        self.check_conflict("moved", delete, lambda table: table.optimize.z_order(["n"]), None)
-        self.check_conflict("altered", delete, lambda table: table.alter.set_table_description("new"), None)
+        self.check_conflict("moved", delete, lambda table: table.optimize.z_order(["n"]), [10, 30], repeats=True)
+        self.check_conflict("altered", delete, describe, [10, 30], repeats=True)
         subquery = {"prepare": "UPDATE t SET n = (SELECT max(n) FROM t) WHERE day = 1"}
-        self.check_conflict("subquery", subquery, append, None)
-        for table, source, expected in [("own", "t", None), ("restored", "t VERSION AS OF 0", DAYS["n"])]:
+        self.check_conflict("subquery", subquery, append, [40, 20, 30, 40], repeats=True)
+        for table, source, expected in [("own", "t", [*DAYS["n"], 40]), ("restored", "t VERSION AS OF 0", DAYS["n"])]:
             job = {"prepare": f"SELECT * FROM {source}", "write": {"prepared": table, "mode": "overwrite"}}
-            self.check_conflict(table, job, append, expected)
+            self.check_conflict(table, job, append, expected, repeats=table == "own")
 
     def test_conflicts_of_compaction_and_of_blind_writes_in_full_tier(self):
         optimize = {"prepare": "OPTIMIZE t"}
-        for table, job, interfere, expected in [
-            ("grown", optimize, lambda table: write_deltalake(table, pa.table(DAYS), mode="append"), DAYS["n"] * 3),
-            ("shrunk", optimize, lambda table: table.delete("id = 1"), None),
-            ("described", optimize, lambda table: table.alter.set_table_description("new"), None),
+        for table, interfere, expected in [
+            ("grown", lambda table: write_deltalake(table, pa.table(DAYS), mode="append"), DAYS["n"] * 3),
+            ("shrunk", lambda table: table.delete("id = 1"), [20, 30] * 2),
+            ("described", describe, DAYS["n"] * 2),
         ]:
             self.create_days(table)
-            self.check_conflict(table, job, interfere, expected and sorted(expected), mode="append")
+            self.check_conflict(table, optimize, interfere, sorted(expected), repeats=table != "grown", mode="append")
         blind = {"prepare": "SELECT 4 AS id, 1 AS day, 40 AS n", "write": {"prepared": "blind", "mode": "append"}}
         self.check_conflict("blind", blind, lambda table: table.delete("day = 2"), [10, 40])
 
@@ -134,13 +138,12 @@ class Changes(ChangeCase):
         self.create("ledger", columns, features=features, settings=settings)
         merge = "MERGE INTO t USING (SELECT 1 AS id) s ON t.id = s.id WHEN NOT MATCHED BY TARGET THEN INSERT"
         self.assertIn("`allowColumnDefaults`", self.sql(f"{merge} (id) VALUES (s.id)", t="ledger", code=2))
-        self.assertIn("`rowTracking`", self.sql("OPTIMIZE t", t="ledger", code=2))
         for _ in range(2):
             self.run_job(tables={"t": "ledger"}, params={"n": 7}, prepare=f"{merge} VALUES (s.id, $n)")
             self.assertEqual((self.read_column("ledger"), DeltaTable(self.folder / "ledger").version()), ([7], 1))
 
         self.create("clustered", columns[:1], features=["clustering", "domainMetadata"])
-        self.assertIn("`clustering`", self.sql("OPTIMIZE t", t="clustered", code=2))
+        self.assertIn("`clustering`", self.sql("OPTIMIZE t ZORDER BY (id)", t="clustered", code=2))
         output = {"prepared": "clustered", "mode": "overwrite", "schema_mode": "overwrite"}
         self.assertIn("`clustering`", self.run_job(2, tables={"t": "ledger"}, write=output))
 
@@ -216,7 +219,9 @@ class Changes(ChangeCase):
         # The second source row does not fit, but is not written.
         merge = "MERGE INTO t USING (SELECT * FROM VALUES (1, 1.9, 1e10), (2, 300, 0) v(id, n, text)) s ON t.id = s.id"
         self.sql(f"{merge} WHEN MATCHED THEN UPDATE SET *", "--dialect=spark", t="cast")
-        self.assertIn("CAST the value", self.sql("UPDATE t SET n = '01'", "--dialect=spark", t="cast", code=2))
+        self.assertIn("CAST the value", self.sql("UPDATE t SET n = '01'", t="cast", code=2))
+        self.sql("UPDATE t SET n = '01'", "--dialect=spark", t="cast")
+        self.assertIn("one", self.sql("UPDATE t SET n = concat('one', text)", "--dialect=spark", t="cast", code=1))
         self.assertIn("300", self.sql(f"{merge} WHEN NOT MATCHED THEN INSERT *", "--dialect=spark", t="cast", code=1))
         self.assertEqual(self.peer_reads("cast"), [{"id": 1, "n": 1, "text": "1.0E10"}])
 
@@ -347,7 +352,7 @@ class Changes(ChangeCase):
             (UPSERT.replace("USING s", "USING (SELECT 1 AS id, {a: '01'} AS s) s"), "`s` is struct.* in the table"),
             ("UPDATE t SET id = count(*) OVER ()", "cannot use a window function"),
             ("DELETE FROM t WHERE rand() < 0.5", "cannot call a random function"),
-            ("OPTIMIZE t ZORDER BY (id)", "ZORDER BY is not supported"),
+            ("OPTIMIZE t ZORDER BY (s)", "for which files have no bounds"),
             ("OPTIMIZE t WHERE id = 1", "`id` is not a partition column"),
         ]:
             self.assertRegex(self.sql(statement, t="kept", code=2), message)
@@ -356,16 +361,8 @@ class Changes(ChangeCase):
             error = self.sql("DELETE FROM t WHERE `rand`() < 0.1", f"--dialect={dialect}", t="kept", code=2)
             self.assertIn("is nondeterministic", error)
         self.assertEqual(DeltaTable(self.folder / "kept").version(), 0)
-        for feature, setting in [
-            ("appendOnly", "delta.appendOnly"),
-            ("changeDataFeed", "delta.enableChangeDataFeed"),
-            ("rowTracking", "delta.enableRowTracking"),
-            ("checkConstraints", "delta.constraints.always"),
-        ]:
-            self.create(
-                feature, [column("id", "long")], features=[feature, "domainMetadata"], settings={setting: "true"}
-            )
-            self.assertIn(f"feature `{feature}`", self.sql("DELETE FROM t", t=feature, code=2))
+        self.create("ledger", [column("id", "long")], features=["appendOnly"], settings={"delta.appendOnly": "true"})
+        self.assertIn("feature `appendOnly`", self.sql("DELETE FROM t", t="ledger", code=2))
 
     def check_partial_overwrites(self, form, read):
         def write(query, code=0, **options):
@@ -490,9 +487,9 @@ class Faults(DeltaCase):
         self.assertEqual(len(pq.read_table(self.folder / "own")), 9)
 
     def test_a_killed_worker_in_full_tier(self):
-        with StandingCluster(self.folder) as cluster:
-            changes = RandomChanges(self, cluster, 20)
+        with QueryCluster(self.folder) as cluster:
             worker = cluster.add_worker("")
+            changes = FeatureChanges(self, cluster, 20, "row_tracking")
             for kind in ["merge", "update", "delete"]:
                 change = changes.draw(kind)
                 with hold_workers(cluster) as wait_for_task:
@@ -506,9 +503,9 @@ class Faults(DeltaCase):
             changes.check_history()
 
     def test_a_failover_in_full_tier(self):
-        with StandingCluster(self.folder, coordinators=3) as cluster:
-            changes = RandomChanges(self, cluster, 21)
+        with QueryCluster(self.folder, coordinators=3) as cluster:
             cluster.add_worker("")
+            changes = FeatureChanges(self, cluster, 21, "vectors")
             for kind in ["merge", "update"]:
                 change = changes.draw(kind)
                 leader = cluster.ask("cluster members list")["leader"]
@@ -556,12 +553,12 @@ class Faults(DeltaCase):
             write_deltalake(self.folder / "decided", pa.table(DAYS), partition_by=["day"])
             merge = "MERGE INTO t USING s ON t.id = s.id AND t.day = 1 WHEN MATCHED THEN UPDATE SET n = t.n + 1"
             self.write("decided", tables={"t": "decided", "s": "source.parquet"}, prepare=merge)
-            for day, state, outcome in [(2, "succeeded", "'num_updated_rows': 1"), (1, "failed", "conflict with")]:
+            for day, state, outcome in [(2, "succeeded", "'num_updated_rows': 1"), (1, "failed", "source.parquet")]:
 
                 def interfere(day=day):
                     (self.folder / "source.parquet").unlink()
                     write_deltalake(
-                        self.folder / "decided", pa.table({"id": [9], "day": [day], "n": [0]}), mode="append"
+                        self.folder / "decided", pa.table({"id": [0, 9], "day": [day] * 2, "n": [0, 0]}), mode="append"
                     )
 
                 pq.write_table(pa.table({"id": [1]}), self.folder / "source.parquet")
@@ -570,14 +567,14 @@ class Faults(DeltaCase):
 
     def test_lost_replies_in_full_tier(self):
         bucket = DirectoryBucket(self.folder)
-        with mock_server(bucket) as (url, _), StandingCluster(self.folder) as cluster:
+        with mock_server(bucket) as (url, _), QueryCluster(self.folder) as cluster:
             store = {"prefix": "s3://lake", "endpoint": url, "allow_http": True, "region": "us-east-1"}
             cluster.environment["SHEAF_STORES"] = json.dumps([store | {"access_key": "dummy", "secret_key": "dummy"}])
             cluster.kill(cluster.coordinators[1])
             cluster.start_coordinator(1)
             wait_for(lambda: cluster.run("cluster status", None).returncode == 0, "a leader")
             cluster.add_worker("")
-            changes = RandomChanges(self, cluster, 22, "s3://lake/")
+            changes = FeatureChanges(self, cluster, 22, "feed", "s3://lake/")
             for kind in KINDS:
                 changes.run(kind)
             changes.check_history()

@@ -23,6 +23,7 @@ use sheaf_data_output::StagedFile;
 use sheaf_data_output::files::{EncodedOutput, FileAssembler, FileDestination, FileLayout, FragmentTarget, copies_timestamps};
 use sheaf_data_storage::stores::is_remote;
 use sheaf_errors::{ExecutionError, ExitReason};
+use sheaf_job_spec::catalog::TABLE_SCHEME;
 use sheaf_job_spec::{Job, PredictionDetails};
 use sheaf_learn_statistics::drift::DriftCounts;
 use sheaf_model_registry::job_result::{JobResult, PhaseDuration};
@@ -33,6 +34,7 @@ use sheaf_model_score::drift_monitor::{self, DriftMonitor};
 use sheaf_numeric::partial::MergeablePartial as _;
 use sheaf_numeric::reduction_tree::{ReductionBlock, ReductionTreeMerger};
 use sheaf_sql_planner::execution_context::ExecutionContext;
+use sheaf_table_spec::CONNECTION_SCHEME;
 use sheaf_table_spec::{LabelUse, TableFormat};
 
 use super::prediction_cache::{PredictionCache, WatchedFile};
@@ -116,8 +118,8 @@ pub async fn predict(
     if let Some(cluster) = &target.cluster {
         return report_outcome(&args, &target, predict_on_cluster(&args, request, cluster, &progress).await?);
     }
-    // Only a coordinator changes the catalog.
-    let writes_table = request.destination.starts_with(sheaf_job_spec::catalog::TABLE_SCHEME);
+    // Only a coordinator changes the catalog, or the table of a connection.
+    let writes_table = [TABLE_SCHEME, CONNECTION_SCHEME].iter().any(|scheme| request.destination.starts_with(scheme));
     roots.extend(output_root(&request.destination)?.filter(|_| !writes_table));
     let (store, mut options) = (target.local_store(), setup::store_options(target.local_store(), &roots)?);
     if let Some(workers) = args.workers.or(writes_table.then_some(0)) {
@@ -358,7 +360,7 @@ async fn predict_in_process(
     // Score each chunk (a range of shards) into staged files, which become visible only when they are committed below.
     let write = async || -> Result<Vec<StagedFile>, ExecutionError> {
         let narrows_timestamps = copies_timestamps(&reader.schema(), &compiled.schema());
-        let layout = FileLayout { delta: layout?, narrows_timestamps, ..FileLayout::default() };
+        let layout = FileLayout { table: layout?, narrows_timestamps, ..FileLayout::default() };
         let directory = scratch.join("fragments").to_string_lossy().into_owned();
         let target = FragmentTarget { directory, layout, is_on_own_disk: true };
         let mut fragments = Vec::new();

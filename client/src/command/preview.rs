@@ -95,8 +95,15 @@ impl PreviewRequest {
     pub async fn run(mut self, context: &InspectionContext<'_>) -> Result<InspectionReport, InspectionError> {
         let (execution, runner, mut report) = (&context.execution, context.create_query_runner(), InspectionReport::default());
         if let PreviewSubject::Table { table, params, .. } = &mut self.subject {
-            let extract =
-                resolve_extract(execution.extracts.as_deref(), execution.inference(), table, params, self.now_ns).await?;
+            let extract = resolve_extract(
+                execution.extracts.as_deref(),
+                execution.inference(),
+                table,
+                /* scan */ None,
+                params,
+                self.now_ns,
+            )
+            .await?;
             if let Some(extract) = extract {
                 **table = extract;
                 report.notes.extend(self.row_count.is_none().then(|| "the rows of a database table are not counted".to_owned()));

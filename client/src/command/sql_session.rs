@@ -80,6 +80,10 @@ impl SqlSession {
             StatementKind::Session(SessionCommand::CreateSourceView { .. }) => {
                 return Err(CommandError::usage("only PySpark has CREATE VIEW … USING; to read files, pass --table NAME=PATH"));
             }
+            // Nothing is kept between statements, so it only remains to check that the table exists.
+            StatementKind::Session(SessionCommand::Refresh { name }) => {
+                return self.check(ObjectKind::Table, name, client).await.map(|()| None);
+            }
             _ => return Ok(Some(request)),
         };
         match catalog_statement {

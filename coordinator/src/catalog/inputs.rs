@@ -265,7 +265,7 @@ impl<'a> NameResolver<'a> {
 
     /// Completes `spec` with the definition of a table or view.
     async fn expand(&mut self, name: &str, object: &CatalogObject, spec: TableSpec) -> Result<TableSpec, ExecutionError> {
-        let is_versioned = spec.version.is_some() || spec.as_of.is_some();
+        let is_versioned = !spec.is_latest();
         let sql = match object {
             CatalogObject::Table(table) if is_versioned || !self.warehouse.is_empty(table).await? => {
                 let catalog_name = self.settings.warehouse.is_none().then(|| name.to_owned());

@@ -13,7 +13,7 @@ use sheaf_job_spec::catalog::{CatalogSettings, TABLE_SCHEME};
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::open_table::open_table;
 use sheaf_sql_syntax::statement::catalog::{ExistingObjectRule, ObjectKind};
-use sheaf_table_spec::{SparkOutput, TableFormat, TableSpec, WriteMode, WriteOptions};
+use sheaf_table_spec::{CONNECTION_SCHEME, SparkOutput, TableFormat, TableSpec, WriteMode, WriteOptions};
 
 use super::columns::{check_same_columns, list_columns, list_file_types};
 use super::inherited;
@@ -104,9 +104,14 @@ pub async fn resolve_outputs(
     }
     let write = &request.job().write;
     if (write.features.is_some() || write.text.is_some())
-        && write.prepared.iter().chain(&write.features).any(|to| to.starts_with(TABLE_SCHEME))
+        && write
+            .prepared
+            .iter()
+            .chain(&write.features)
+            .any(|to| to.starts_with(TABLE_SCHEME) || to.starts_with(CONNECTION_SCHEME))
     {
-        let error = JobError::at("write", "a table of the catalog cannot be combined with `features` or `text`");
+        let error =
+            JobError::at("write", "a table of the catalog or of a connection cannot be combined with `features` or `text`");
         return Err(error.hint("write to a directory").into());
     }
 
@@ -145,6 +150,10 @@ pub async fn find_tables_by_path(
 ) -> Result<Vec<TableOutput>, ExecutionError> {
     let mut tables = Vec::new();
     for (path, location) in list_output_locations(request) {
+        if location.starts_with(CONNECTION_SCHEME) {
+            tables.push(TableOutput { description: format!("WRITE {location}"), location, entry: None });
+            continue;
+        }
         // This skips names too. Validation reports a location that is not allowed.
         let Ok(canonical) = execution.stores.canonical(&location) else { continue };
         let warehouse = Warehouse::open(&execution.stores, store, &CatalogSettings::default())?;

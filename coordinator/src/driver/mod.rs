@@ -37,6 +37,7 @@ mod prediction_intervals;
 mod profile;
 mod promote;
 mod publish;
+mod repetition;
 mod run;
 mod split;
 pub mod stage_aggregator;
@@ -128,7 +129,7 @@ enum DatasetRole {
     Examples,
     /// The source of a `MERGE`.
     MergeSource,
-    /// The ranges of its keys.
+    /// The ranges of its keys, or a sample of those by which `OPTIMIZE` sorts.
     KeyRanges,
     /// The list of the files in which a statement changes rows.
     AffectedFiles,
@@ -166,6 +167,7 @@ struct JobDriver {
     cause: Option<String>,
     /// The rows that the driver is currently working on.
     dataset_role: DatasetRole,
+    repetition: repetition::Repetition,
     /// The phases that a previous leader logged.
     journal: PhaseJournal,
     /// The latest checkpoints written by a previous leader, by stage number.
@@ -277,6 +279,7 @@ impl JobDriver {
             cause: spec.cause,
             extracts: Vec::new(),
             dataset_role: DatasetRole::Job,
+            repetition: Default::default(),
             journal,
             checkpoints: record.checkpoints,
             commit_decision: record.commit_decision,
@@ -334,7 +337,10 @@ impl JobDriver {
 
     /// Returns the directory for materialized shards, relative to the store root.
     fn prepared_directory(&self) -> String {
-        let directory = self.run_directory();
+        let directory = match self.repetition.number {
+            0 => self.run_directory(),
+            number => format!("{}/repetition-{number}", self.run_directory()),
+        };
         match self.dataset_role {
             DatasetRole::Job => directory,
             DatasetRole::Check(number) => format!("{directory}/checked-{number}"),

@@ -34,6 +34,9 @@ pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<Datase
     let journaled: Option<String> = driver.enter_phase("plan", "").await?;
     let mut planned = Box::pin(driver.context.plans.take_or_plan(job, &driver.context.execution, driver.now_ns)).await?;
     let mut fingerprint = planned.dataset.fingerprint();
+    if driver.repetition.number > 0 {
+        driver.data_fingerprint = journaled.clone().unwrap_or_else(|| fingerprint.clone());
+    }
     // The job may have been accepted by a release that did not convert nested columns for scoring.
     if fingerprint != driver.data_fingerprint
         && let Some(earlier_job) = without_nested_training_types(job)

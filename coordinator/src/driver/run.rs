@@ -3,27 +3,39 @@
 //! The job's driver calls [`run`] for every job that does not refer to an existing model. Each phase is journaled, so
 //! after a coordinator restart or a failover the finished phases return their stored results.
 
+use std::borrow::Cow;
+
 use sheaf_errors::ExecutionError;
 use sheaf_job_spec::Job;
 use sheaf_model_registry::job_result::ResultState;
 
 use super::forecast::{CheckedRows, prepare_and_check};
 use super::job_rows::{JobRows, describe_recipe};
+use super::repetition::{MAX_REPETITIONS, pin_output_table};
 use super::{DriverOutput, JobDriver, phases, table_change, training, user_code, write_section};
 use crate::driver::job_report::{JobReportBuilder, describe_failed_checks};
 
 /// Runs all phases of a job.
 pub async fn run(driver: &mut JobDriver, submitted: &Job) -> Result<DriverOutput, ExecutionError> {
-    let outcome = match submitted.changes_table() {
-        true => Box::pin(table_change::run(driver, submitted)).await,
-        false => Box::pin(run_query(driver, submitted)).await,
-    };
-    match outcome {
-        Err(error) if submitted.only_writes() => {
-            let result = Box::pin(write_section::complete_decided_write(driver, submitted)).await?.ok_or(error)?;
-            Ok(DriverOutput { result, violation: None })
+    let mut job = Cow::Borrowed(submitted);
+    loop {
+        driver.repetition.is_allowed = job.only_writes() && driver.repetition.number < MAX_REPETITIONS;
+        let outcome = match job.changes_table() {
+            true => Box::pin(table_change::run(driver, &job)).await,
+            false => Box::pin(run_query(driver, &job)).await,
+        };
+        match (outcome, driver.repetition.newer_version.take()) {
+            (Err(conflict), Some(version)) => {
+                driver.log(None, format!("computing the rows again, after a {}", conflict.message));
+                driver.repetition.number += 1;
+                pin_output_table(driver, job.to_mut(), &version);
+            }
+            (Err(error), None) if job.only_writes() => {
+                let result = Box::pin(write_section::complete_decided_write(driver, &job)).await?.ok_or(error)?;
+                return Ok(DriverOutput { result, violation: None });
+            }
+            (outcome, _) => return outcome,
         }
-        outcome => outcome,
     }
 }
 

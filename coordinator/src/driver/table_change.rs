@@ -36,14 +36,20 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
         driver.log(None, format!("the keys of the source exclude {skipped} files"));
     }
     let files = if planner.operation() == ChangeOperation::Optimize {
-        planner.plan_compaction().await?
+        let mut files = planner.plan_compaction().await?;
+        if let Some(sample_job) = planner.sample_job(&files).await? {
+            let plan = planner.plan(&sample_job).await?;
+            let sample = Box::pin(prepare_as(driver, DatasetRole::KeyRanges, &sample_job, &plan)).await?;
+            Box::pin(planner.use_sample(&mut files, sample)).await?;
+        }
+        files
     } else {
         let search_job = planner.search_job();
         let search = planner.plan(&search_job).await?;
         let result = Box::pin(prepare_as(driver, DatasetRole::AffectedFiles, &search_job, &search)).await?;
         planner.read_affected_files(&search, result).await?
     };
-    driver.log(None, format!("{} rewrites {} files", planner.operation().name(), files.changed.len()));
+    driver.log(None, format!("{} changes {} files", planner.operation().name(), files.changed.len()));
 
     let rewrite_job = planner.rewrite_job(&files);
     let plan = planner.plan(&rewrite_job).await?;
@@ -52,12 +58,14 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     }
     let mut destination = write_section::describe_prepared_output(driver, job, None)
         .ok_or_else(|| ExecutionError::internal("the job that changes a table has no output"))?;
+    let property = planner.describe_property();
+    destination.target.options.properties.extend(property.clone());
     Box::pin(write_section::record_local_times(driver, &plan, &mut destination.target)).await?;
     let rows = Box::pin(write_section::prepare_output(driver, &rewrite_job, &plan, &destination)).await?;
 
     let mut report = JobReportBuilder { rows: rows.rows(), is_write_only: true, ..JobReportBuilder::new(&validated.dataset) };
-    let has_effect = rows.rows() > 0 || !files.changed.is_empty();
-    let scope = Box::pin(planner.describe_commit(files, rows.rows())).await?;
+    let has_effect = rows.rows() > 0 || !files.changed.is_empty() || property.is_some();
+    let scope = Box::pin(planner.describe_commit(files, rows.rows(), destination.target.run())).await?;
     destination.target = describe_writer(driver, job).attach_scope(destination.target, scope);
     if has_effect {
         report.outputs.push(Box::pin(write_section::write_rows(driver, &plan, rows, &destination)).await?.path);

@@ -12,7 +12,7 @@ use sheaf_data_features::plan::write_scope::WritingJob;
 use sheaf_data_features::reader::ShardReader;
 use sheaf_data_features::score::output_rows::OutputRows;
 use sheaf_data_features::stage_spec::{StageSpecification, decode_outputs};
-use sheaf_data_formats::lake::delta::DeltaLayout;
+use sheaf_data_formats::lake::table_layout::TableLayout;
 use sheaf_data_output as output;
 use sheaf_data_output::files::{
     EncodedOutput, FileAssembler, FileLayout, FragmentTarget, FragmentWriter, StagingLocation, copies_timestamps,
@@ -24,8 +24,11 @@ use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job_spec::Job;
 use sheaf_learn_statistics::drift::DriftCounts;
 use sheaf_model_score::chunk::ChunkOutput;
+use sheaf_sql_planner::constraints::SqlConstraintEvaluator;
+use sheaf_table_spec::table_version::TableVersion;
 use sheaf_table_spec::{TextOutput, WriteMode};
 
+use super::repetition::find_newer_version;
 use super::{JobDriver, phases};
 use crate::catalog::columns::list_columns;
 use crate::catalog::outputs::CatalogWrite;
@@ -77,17 +80,19 @@ impl<'a> OutputDestination<'a> {
             token: driver.job.0.clone(),
             first_job: driver.first_job.clone(),
             temporary_directory: driver.temporary_directory(),
+            workers: driver.context.execution.inference().workers.cloned(),
             ..target
         };
         let target = describe_writer(driver, job).add_scope(target, plan);
         Self { target, text: None, keeps_float_bits: false, phase, detail: "" }
     }
 
-    fn to_fragment_target(&self, driver: &JobDriver, delta: Option<DeltaLayout>, narrows_timestamps: bool) -> FragmentTarget {
+    fn to_fragment_target(&self, driver: &JobDriver, table: Option<TableLayout>, narrows_timestamps: bool) -> FragmentTarget {
         let layout = FileLayout {
             partition_by: self.target.partition_by.clone(),
             text: self.text.cloned(),
-            delta,
+            table,
+            repetition: driver.repetition.number,
             file_types: self.target.options.file_types.clone(),
             narrows_timestamps: narrows_timestamps && self.target.options.file_types.is_empty(),
             keeps_float_bits: self.keeps_float_bits,
@@ -99,8 +104,9 @@ impl<'a> OutputDestination<'a> {
 
     /// Returns the target to which a query writes its rows for this destination.
     pub(super) async fn plan_fragments(&self, driver: &JobDriver, schema: SchemaRef) -> Result<FragmentTarget, ExecutionError> {
-        let delta = self.target.plan_layout(&driver.context.execution.stores, schema).await?;
-        Ok(self.to_fragment_target(driver, delta, /* narrows_timestamps */ true))
+        Box::pin(self.target.create_table(&driver.context.execution.stores, &schema)).await?;
+        let table = self.target.plan_layout(&driver.context.execution.stores, schema).await?;
+        Ok(self.to_fragment_target(driver, table, /* narrows_timestamps */ true))
     }
 }
 
@@ -118,6 +124,24 @@ pub struct WrittenOutput {
     /// The monitoring counts, if the rows are monitored and this leader wrote them.
     #[serde(skip)]
     pub drift_counts: Option<DriftCounts>,
+}
+
+impl WrittenOutput {
+    fn describe(&self) -> String {
+        format!("{} rows to {}", self.rows, self.path)
+    }
+}
+
+/// The journaled result of a phase that writes an output.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum WriteOutcome {
+    Written(WrittenOutput),
+    /// Nothing was committed, and the job starts again.
+    Conflict {
+        error: ExecutionError,
+        newer_version: TableVersion,
+    },
 }
 
 /// Returns the part that the catalog has in an output, if the output is one of its tables.
@@ -147,11 +171,40 @@ pub async fn write(
     source: OutputSource<'_>,
     destination_spec: &OutputDestination<'_>,
 ) -> Result<WrittenOutput, ExecutionError> {
-    let describe = |written: &WrittenOutput| format!("{} rows to {}", written.rows, written.path);
-    if let Some(written) = driver.enter_phase(destination_spec.phase, destination_spec.detail).await? {
-        driver.effects.record_published(describe(&written));
-        return Ok(written);
+    let outcome = match driver.enter_phase(destination_spec.phase, destination_spec.detail).await? {
+        Some(outcome) => {
+            if let WriteOutcome::Written(written) = &outcome {
+                driver.effects.record_published(written.describe());
+            }
+            outcome
+        }
+        None => {
+            let outcome = match Box::pin(write_once(driver, source, destination_spec)).await {
+                Ok(written) => WriteOutcome::Written(written),
+                Err(error) => match Box::pin(find_newer_version(driver, &destination_spec.target, &error)).await? {
+                    Some(newer_version) => WriteOutcome::Conflict { error, newer_version },
+                    None => return Err(error),
+                },
+            };
+            driver.finish_phase(&outcome).await?;
+            outcome
+        }
+    };
+    match outcome {
+        WriteOutcome::Written(written) => Ok(written),
+        WriteOutcome::Conflict { error, newer_version } => {
+            driver.repetition.newer_version = Some(newer_version);
+            Err(error)
+        }
     }
+}
+
+/// Writes an output, unless this run has done so.
+async fn write_once(
+    driver: &mut JobDriver,
+    source: OutputSource<'_>,
+    destination_spec: &OutputDestination<'_>,
+) -> Result<WrittenOutput, ExecutionError> {
     let stores = driver.context.execution.stores.clone();
     let (input_schema, schema) = Box::pin(find_schemas(driver, &source)).await?;
     let mut destination = destination_spec.target.clone();
@@ -177,13 +230,12 @@ pub async fn write(
                 .await?
         }
     };
-    driver.effects.record_published(describe(&written));
+    driver.effects.record_published(written.describe());
     crash::crash_point("after-output");
     Box::pin(write_receipts(driver, &destination)).await?;
     if let Some((entry, warehouse)) = catalog_write {
         Box::pin(entry.finish_commit(&warehouse, &schema)).await?.iter().for_each(|warning| driver.warn(warning));
     }
-    driver.finish_phase(&written).await?;
     Ok(written)
 }
 
@@ -199,11 +251,12 @@ async fn write_and_commit(
     let narrows_timestamps = copies_timestamps(&input_schema, &schema);
     let prepared_rows = source.rows();
     let (stores, attempt) = (&driver.context.execution.stores, driver.context.epoch);
+    Box::pin(destination.create_table(stores, &schema)).await?;
     let record = dead_jobs::record_output(&driver.context, driver.phase_number, destination);
     // No other leader can resume a job that is not durable, so its files need not survive an interruption.
     let mut output = Box::pin(destination.open_after(stores, driver.context.is_durable.then_some(attempt), record)).await?;
     output.warnings.iter().for_each(|warning| driver.warn(warning));
-    // A Delta Lake table requires its own file layout.
+    // A Delta or Iceberg table requires its own file layout.
     let layout = match output.plan_layout(Arc::clone(&schema)).await {
         Ok(layout) => layout,
         Err(error) => {
@@ -222,7 +275,8 @@ async fn write_and_commit(
             // A Delta table has its schema in its log, and a partition has no directory without rows.
             let records_schema = destination.mode != WriteMode::Append || destination.options.spark.is_some();
             let needs_file = layout.is_none() && destination.partition_by.is_empty() && records_schema;
-            let writer = FragmentWriter::new(&driver.context.execution.stores, &target, schema, 0);
+            let stores = &driver.context.execution.stores;
+            let writer = FragmentWriter::new(stores, &target, schema, 0, Box::new(SqlConstraintEvaluator::new(stores)));
             let fragments = if needs_file { writer.finish_empty().await? } else { writer.finish().await? };
             (Box::new(EncodedOutput { layout: target.layout, fragments }), None)
         }
@@ -236,7 +290,7 @@ async fn write_and_commit(
         OutputSource::Encoded(_, encoded) if encoded.layout == target.layout => (encoded, None),
         OutputSource::Encoded(..) => {
             let message =
-                format!("the Delta table {} was redefined while its rows were computed; run the job again", destination.location);
+                format!("the table {} was redefined while its rows were computed; run the job again", destination.location);
             return Err(ExecutionError::new(ExecutionErrorKind::Data, message));
         }
     };

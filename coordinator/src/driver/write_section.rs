@@ -97,7 +97,7 @@ pub(super) async fn record_local_times(
     target.options.keeps_local_times &= plan.local_times.are_certain;
 
     let layout = target.plan_layout(&driver.context.execution.stores, plan.dataset.schema()).await?;
-    if let Some(warning) = layout.and_then(|layout| local_times::describe_loss(&layout, &target.options)) {
+    if let Some(warning) = layout.and_then(|layout| local_times::describe_loss(layout.as_delta()?, &target.options)) {
         driver.warn(warning);
     }
     Ok(())

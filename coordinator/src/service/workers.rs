@@ -234,6 +234,15 @@ impl WorkerService for WorkerServiceImpl {
         Ok(Response::new(variables))
     }
 
+    async fn fetch_vended_keys(
+        &self,
+        request: Request<v1::FetchVendedKeysRequest>,
+    ) -> Result<Response<v1::FetchVendedKeysResponse>, Status> {
+        let keys = self.context.execution.stores.find_vended_keys(&request.get_ref().location).await;
+        let keys = serde_json::to_vec(&keys.map_err(|error| Status::unavailable(error.to_string()))?);
+        Ok(Response::new(v1::FetchVendedKeysResponse { keys: keys.map_err(|error| Status::internal(error.to_string()))? }))
+    }
+
     type FollowQueriesStream = Pin<Box<dyn Stream<Item = Result<v1::FollowQueriesResponse, Status>> + Send>>;
 
     async fn follow_queries(

@@ -143,7 +143,7 @@ pub fn output_owner(job: &Job, section: &str) -> String {
 /// Returns the output `prepared`, `features` or `predict` of a job, if it has that. The target names no run yet.
 pub fn section_target(job: &Job, section: &str) -> Option<OutputTarget> {
     let write = &job.write;
-    let (location, mode, format, partition_by, options) = match section {
+    let (location, mode, format, partition_by, mut options) = match section {
         "prepared" => (write.prepared.clone()?, write.mode, write.format, write.partition_by.clone(), write.options.clone()),
         "features" => (write.features.clone()?, write.mode, write.format, Vec::new(), write.options.clone()),
         _ => {
@@ -151,6 +151,7 @@ pub fn section_target(job: &Job, section: &str) -> Option<OutputTarget> {
             (to, mode, format, partition_by, options)
         }
     };
+    options.is_statement = job.changes_table();
     let writer = output_owner(job, section);
     let infers_format = section == "predict";
     Some(OutputTarget { location, mode, format, infers_format, partition_by, options, writer, ..Default::default() })

@@ -7,7 +7,8 @@ use adbc_core::Optionable as _;
 use adbc_core::options::OptionValue;
 use arrow::array::{ArrayRef, AsArray as _};
 use arrow::datatypes::Int64Type;
-use sheaf_data_formats::database::process::{DriverRequest, ExtractContent};
+use sheaf_data_formats::database::extraction::ExtractRequest;
+use sheaf_data_formats::database::process::ExtractContent;
 
 use crate::error::ExtractError;
 use crate::generic::{create_writer, render_source};
@@ -22,7 +23,7 @@ const QUEUE_OPTION: &str = "adbc.bigquery.sql.query.result_buffer_size";
 const QUEUE_BATCHES: i64 = 1 << 22;
 
 /// Extracts the rows of a request.
-pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result<ExtractContent, ExtractError> {
+pub fn extract(session: &mut DatabaseSession, request: &ExtractRequest) -> Result<ExtractContent, ExtractError> {
     let (source, values) = render_source(&request.query, |_, _| "?".to_owned())?;
     let values = values.into_iter().map(to_array).collect::<Result<Vec<_>, _>>()?;
     if request.row_limit == Some(0) {

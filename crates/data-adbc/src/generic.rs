@@ -4,7 +4,8 @@
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, TimeUnit};
-use sheaf_data_formats::database::process::{DriverRequest, ExtractContent};
+use sheaf_data_formats::database::extraction::ExtractRequest;
+use sheaf_data_formats::database::process::ExtractContent;
 use sheaf_data_formats::database::query::DatabaseQuery;
 use sheaf_data_formats::types::source_type;
 use sheaf_table_spec::JobParam;
@@ -18,7 +19,7 @@ use crate::writer::ExtractWriter;
 const PLAIN_EXTENSIONS: [&str; 4] = ["arrow.json", "google:sqlType:json", "google:sqlType:datetime", "google:sqlType:geography"];
 
 /// Extracts the rows of a request.
-pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result<ExtractContent, ExtractError> {
+pub fn extract(session: &mut DatabaseSession, request: &ExtractRequest) -> Result<ExtractContent, ExtractError> {
     let (source, values) = render_source(&request.query, |_, _| "?".to_owned())?;
     let values = values.into_iter().map(to_array).collect::<Result<Vec<_>, _>>()?;
     let (fields, cursor) = start_query(session, &source, values, request.row_limit)?;

@@ -8,12 +8,14 @@
 use adbc_core::Statement as _;
 use arrow::array::AsArray as _;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field, Int32Type};
-use sheaf_data_formats::database::process::{DriverRequest, ExtractContent};
+use sheaf_data_formats::database::extraction::ExtractRequest;
+use sheaf_data_formats::database::process::ExtractContent;
+use sheaf_data_formats::database::scan::{ColumnTest, Comparison};
 use sheaf_table_spec::JobParam;
 
 use crate::error::ExtractError;
 use crate::session::DatabaseSession;
-use crate::statement::{limit_clause, render, to_text_array};
+use crate::statement::{limit_clause, render, render_filter, to_text_array};
 use crate::writer::ExtractWriter;
 
 /// The keys of a field's metadata for the name and the modifier of its type.
@@ -24,7 +26,7 @@ const MODIFIER_KEY: &str = "POSTGRESQL:typmod";
 const DEFAULT_SCALE: i8 = 18;
 
 /// Extracts the rows of a request. The transaction is never committed.
-pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result<ExtractContent, ExtractError> {
+pub fn extract(session: &mut DatabaseSession, request: &ExtractRequest) -> Result<ExtractContent, ExtractError> {
     // `varchar` is not accepted wherever `text` is, as in `tags @> ARRAY[$tag]`. A failed statement would end the transaction.
     let (mut sql, values) = render(&request.query, read_setting);
     let (padded_sql, _) = render(&request.query, read_padded_setting);
@@ -32,19 +34,21 @@ pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result
         sql = padded_sql;
     }
 
-    for setup in ["BEGIN READ ONLY", "SET LOCAL TIME ZONE 'UTC'", "SET LOCAL client_encoding = 'UTF8'"] {
-        session.create_statement(setup, Vec::new())?.execute_update()?;
-    }
-    for (index, value) in values.into_iter().enumerate() {
-        session.fetch_text(&format!("SELECT set_config('sheaf.p{index}', $1, true)"), vec![to_text_array(value)?])?;
-    }
+    begin(session, "READ ONLY")?;
+    let is_utf8 = session.fetch_text("SELECT current_setting('server_encoding')", Vec::new())? == ["UTF8"];
 
     // This parses the query on its own, so it cannot close the parentheses that are put around it below.
     let schema = session.create_statement(&sql, Vec::new())?.execute_schema()?;
     let mut fields = Vec::new();
+    let mut is_read = Vec::new();
     let mut select_list = String::new();
     let mut shape_checks = String::new();
     for (index, field) in schema.fields().iter().enumerate() {
+        is_read.push(request.scan.as_ref().is_none_or(|scan| scan.needs(field.name())));
+        if !is_read[index] {
+            fields.push(Field::new(field.name(), map_type(field).map_or(DataType::Utf8, |(data_type, _)| data_type), true));
+            continue;
+        }
         let Some((data_type, cast)) = map_type(field) else { return Err(describe_unsupported(session, field)?) };
         select_list.push_str(&format!("c{index}{cast}, "));
         if matches!(data_type, DataType::List(_)) {
@@ -53,11 +57,19 @@ pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result
         fields.push(Field::new(field.name(), data_type, true));
     }
 
+    let mut values: Vec<JobParam> = values.into_iter().cloned().collect();
+    let (filter, row_limit) = render_filter(request, &mut values, |name, test, values| {
+        let (index, field) = schema.column_with_name(name)?;
+        render_test(&format!("c{index}"), field, test, is_utf8, values)
+    });
+    for (index, value) in values.iter().enumerate() {
+        session.fetch_text(&format!("SELECT set_config('sheaf.p{index}', $1, true)"), vec![to_text_array(value)?])?;
+    }
+
     // The driver flattens arrays, so an additional column has the index of any that would lose its shape.
     let aliases: Vec<String> = (0..fields.len()).map(|index| format!("c{index}")).collect();
-    let limit = limit_clause(request.row_limit);
-    let sql =
-        format!("SELECT {select_list}CASE WHEN false THEN 0{shape_checks} END FROM ({sql}\n) q({}){limit}", aliases.join(", "));
+    let source = format!("({sql}\n) q({}){filter}{}", aliases.join(", "), limit_clause(row_limit));
+    let sql = format!("SELECT {select_list}CASE WHEN false THEN 0{shape_checks} END FROM {source}");
     let mut writer = ExtractWriter::new(fields)?;
     let mut cursor = session.query(&sql, Vec::new())?;
     for batch in &mut cursor.batches {
@@ -67,9 +79,45 @@ pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result
             let problem = "an array that has several dimensions or does not start at 1";
             return Err(ExtractError::column(schema.field(index as usize).name(), problem));
         }
-        writer.write(columns)?;
+        writer.write_some(columns, &is_read, batch.num_rows())?;
     }
     writer.finish()
+}
+
+/// Starts a transaction with the settings on which the conversion of values depends.
+pub fn begin(session: &mut DatabaseSession, mode: &str) -> Result<(), ExtractError> {
+    [&format!("BEGIN {mode}"), "SET LOCAL TIME ZONE 'UTC'", "SET LOCAL client_encoding = 'UTF8'"]
+        .into_iter()
+        .try_for_each(|sql| session.execute(sql))
+}
+
+/// Returns the SQL of a test, if it is true for the same values as in Sheaf.
+fn render_test(column: &str, field: &Field, test: &ColumnTest, is_utf8: bool, values: &mut Vec<JobParam>) -> Option<String> {
+    let (comparison, text) = match test {
+        ColumnTest::IsNull => return Some(format!("{column} IS NULL")),
+        ColumnTest::IsNotNull => return Some(format!("{column} IS NOT NULL")),
+        ColumnTest::Compare(comparison, text) => (*comparison, text),
+    };
+    let value = format!("current_setting('sheaf.p{}')", values.len());
+    values.push(JobParam::Text(text.clone()));
+    let operator = comparison.symbol();
+    match field.metadata().get(TYPE_KEY)?.as_str() {
+        "int2" | "int4" | "int8" => Some(format!("{column} {operator} {value}::int8")),
+        name @ ("bool" | "float4" | "float8" | "numeric" | "date" | "timestamp" | "timestamptz") => {
+            Some(format!("{column} {operator} {value}::{name}"))
+        }
+        name @ ("text" | "varchar" | "bpchar" | "uuid") if is_utf8 => {
+            // Sheaf compares bytes. The column's own equality admits at least those rows, and can use an index.
+            let is_valid = name != "uuid" || is_uuid(text);
+            let lookup = (comparison == Comparison::Equal && is_valid).then(|| format!("{column} = {value}::{name} AND "));
+            Some(format!("{}{column}::text COLLATE \"C\" {operator} {value}", lookup.unwrap_or_default()))
+        }
+        _ => None,
+    }
+}
+
+fn is_uuid(text: &str) -> bool {
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
 }
 
 /// Returns the expression for a parameter. A number has the type that its literal would have.

@@ -11,8 +11,8 @@ use arrow::datatypes::{Fields, UInt32Type};
 use serde::Deserialize;
 use sheaf_data_storage::connections::ConnectionConfig;
 
-use crate::driver;
 use crate::error::ExtractError;
+use crate::{driver, parent};
 
 /// The option of Snowflake's driver for timestamps that do not fit in 64 bits of nanoseconds. By default, they wrap around.
 pub const SNOWFLAKE_PRECISION_OPTION: &str = "adbc.snowflake.sql.client_option.max_timestamp_precision";
@@ -24,6 +24,9 @@ struct DatabaseSettings {
     /// The driver's own database options. They are parsed separately, because the error would quote them.
     #[serde(default)]
     options: serde_json::Value,
+    /// Whether jobs may write to the database.
+    #[serde(default)]
+    writable: bool,
 }
 
 /// The drivers that need their own statements and type mapping.
@@ -59,9 +62,12 @@ impl ResultCursor {
 }
 
 impl DatabaseSession {
-    /// Loads the connection's driver, and connects. A SQLite file is opened read-only.
-    pub fn open(connection: &ConnectionConfig) -> Result<Self, ExtractError> {
+    /// Loads the connection's driver, and connects. A SQLite file is opened read-only, unless this is for a load.
+    pub fn open(connection: &ConnectionConfig, is_load: bool) -> Result<Self, ExtractError> {
         let settings: DatabaseSettings = connection.settings.parse_as().map_err(ExtractError::Invalid)?;
+        if is_load && !settings.writable {
+            return Err(ExtractError::Invalid("it can only be read; give it `\"writable\": true` on every worker".to_owned()));
+        }
         let options: Option<BTreeMap<String, String>> = serde_json::from_value(settings.options)
             .map_err(|_| ExtractError::Invalid("`options` must be a JSON object of strings".to_owned()))?;
         let mut options = options.unwrap_or_default();
@@ -89,7 +95,7 @@ impl DatabaseSession {
             return Self::connect(&mut driver, &options);
         }
 
-        options.entry("uri".to_owned()).and_modify(|uri| *uri = read_only_uri(uri));
+        options.entry("uri".to_owned()).and_modify(|uri| *uri = format_sqlite_uri(uri, if is_load { "rw" } else { "ro" }));
         Self::connect(&mut driver, &options).map_err(|error| match error {
             // The driver reports a missing file as a lack of memory.
             ExtractError::Driver(error) if error.status == Status::IO => ExtractError::Invalid(format!(
@@ -120,17 +126,27 @@ impl DatabaseSession {
     pub fn is_connected(&mut self) -> bool {
         match self.kind {
             // A failed transaction accepts no other statement.
-            DriverKind::Postgresql => {
-                self.create_statement("ROLLBACK", Vec::new()).is_ok_and(|mut statement| statement.execute_update().is_ok())
-            }
+            DriverKind::Postgresql => self.execute("ROLLBACK").is_ok(),
             DriverKind::Sqlite => true,
             DriverKind::BigQuery | DriverKind::Snowflake | DriverKind::Other => self.fetch_text("SELECT 1", Vec::new()).is_ok(),
         }
     }
 
+    /// Creates an empty statement, which is cancelled if the parent process stops waiting.
+    pub fn start_statement(&mut self) -> Result<ManagedStatement, ExtractError> {
+        let statement = self.connection.new_statement()?;
+        parent::set_cancel_handle(statement.get_cancel_handle());
+        Ok(statement)
+    }
+
+    /// Runs a statement that has neither placeholders nor a result.
+    pub fn execute(&mut self, sql: &str) -> Result<(), ExtractError> {
+        Ok(self.create_statement(sql, Vec::new())?.execute_update().map(drop)?)
+    }
+
     /// Creates a statement, and binds one value to each of its placeholders.
     pub fn create_statement(&mut self, sql: &str, values: Vec<ArrayRef>) -> Result<ManagedStatement, ExtractError> {
-        let mut statement = self.connection.new_statement()?;
+        let mut statement = self.start_statement()?;
         statement.set_sql_query(sql)?;
         if !values.is_empty() {
             statement.prepare()?;
@@ -191,10 +207,10 @@ fn read_driver_info(connection: &ManagedConnection, code: InfoCode) -> Result<Op
     }))
 }
 
-/// Returns the URI that opens a SQLite path or `file:` URI without writing to it or creating it.
-fn read_only_uri(address: &str) -> String {
+/// Returns the URI that opens a SQLite path or `file:` URI in a mode that does not create it.
+fn format_sqlite_uri(address: &str, mode: &str) -> String {
     match address.starts_with("file:") {
-        true => format!("{address}{}mode=ro", if address.contains('?') { '&' } else { '?' }),
-        false => format!("file:{}?mode=ro", address.replace('%', "%25").replace('?', "%3F").replace('#', "%23")),
+        true => format!("{address}{}mode={mode}", if address.contains('?') { '&' } else { '?' }),
+        false => format!("file:{}?mode={mode}", address.replace('%', "%25").replace('?', "%3F").replace('#', "%23")),
     }
 }

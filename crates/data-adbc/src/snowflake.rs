@@ -3,7 +3,8 @@
 use arrow::array::{ArrayRef, AsArray as _};
 use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::{DataType, Field, TimeUnit, TimestampNanosecondType};
-use sheaf_data_formats::database::process::{DriverRequest, ExtractContent};
+use sheaf_data_formats::database::extraction::ExtractRequest;
+use sheaf_data_formats::database::process::ExtractContent;
 use sheaf_table_spec::JobParam;
 
 use crate::error::ExtractError;
@@ -12,7 +13,7 @@ use crate::session::{DatabaseSession, SNOWFLAKE_PRECISION_OPTION};
 use crate::statement::{to_array, to_text_array};
 
 /// Extracts the rows of a request.
-pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result<ExtractContent, ExtractError> {
+pub fn extract(session: &mut DatabaseSession, request: &ExtractRequest) -> Result<ExtractContent, ExtractError> {
     let placeholder = |_, value: &JobParam| if matches!(value, JobParam::Date(_)) { "CAST(? AS DATE)" } else { "?" }.to_owned();
     let (source, values) = render_source(&request.query, placeholder)?;
     let values = values.into_iter().map(to_bindable_array).collect::<Result<Vec<_>, _>>()?;

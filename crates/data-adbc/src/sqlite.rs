@@ -8,12 +8,16 @@
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field};
-use sheaf_data_formats::database::process::{DriverRequest, ExtractContent};
+use sheaf_data_formats::database::extraction::ExtractRequest;
+use sheaf_data_formats::database::process::ExtractContent;
+use sheaf_data_formats::database::query::DatabaseQuery;
+use sheaf_data_formats::database::scan::{ColumnTest, DatabaseScan};
+use sheaf_data_formats::types;
 use sheaf_table_spec::{JobParam, quote_identifier};
 
 use crate::error::ExtractError;
 use crate::session::DatabaseSession;
-use crate::statement::{limit_clause, render, to_array, to_text_array};
+use crate::statement::{limit_clause, quote_table, render, render_filter, to_array, to_text_array};
 use crate::writer::ExtractWriter;
 
 /// The longest wait for a writer's lock, in milliseconds.
@@ -33,31 +37,84 @@ struct CopiedColumn {
 }
 
 /// Extracts the rows of a request.
-pub fn extract(session: &mut DatabaseSession, request: &DriverRequest) -> Result<ExtractContent, ExtractError> {
-    session.fetch_text(&format!("PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}"), Vec::new())?;
-    let (sql, values) = render(&request.query, |_, _| "?".to_owned());
-    let values = values.into_iter().map(bind_value).collect::<Result<Vec<_>, _>>()?;
-    let sample_rows = request.row_limit.map(|rows| rows.max(SAMPLE_ROWS));
-    let mut columns = copy_rows(session, &sql, values.clone(), sample_rows)?;
+pub fn extract(session: &mut DatabaseSession, request: &ExtractRequest) -> Result<ExtractContent, ExtractError> {
+    wait_for_locks(session)?;
+    let (mut sql, values) = render(&request.query, |_, _| "?".to_owned());
+    let mut values = values.into_iter().map(bind_value).collect::<Result<Vec<_>, _>>()?;
+    let mut row_limit = request.row_limit;
+    if let DatabaseQuery::Table(name) = &request.query
+        && request.scan.as_ref().is_some_and(|scan| scan.condition.is_some())
+    {
+        let affinities = list_affinities(session, name)?;
+        let filter;
+        (filter, row_limit) = render_filter(request, &mut values, |name, test, values| {
+            render_test(name, &affinities.chunks(2).find(|column| column[0] == name)?[1], test, values)
+        });
+        sql += &filter;
+    }
+
+    let scan = request.scan.as_ref();
+    let sample_rows = row_limit.map(|rows| rows.max(SAMPLE_ROWS));
+    let mut columns = copy_rows(session, &sql, values.clone(), sample_rows, scan)?;
     if let Some(rows) = sample_rows
         && !columns.iter().all(|column| column.is_final)
         && session.fetch_text("SELECT CAST(count(*) AS TEXT) FROM temp.sheaf_extract", Vec::new())? == [rows.to_string()]
     {
         session.fetch_text("DROP TABLE temp.sheaf_extract", Vec::new())?;
-        columns = copy_rows(session, &sql, values, None)?;
+        columns = copy_rows(session, &sql, values, None, scan)?;
     }
 
-    let (fields, first_row): (Vec<Field>, Vec<&str>) = columns.into_iter().map(|column| (column.field, column.literal)).unzip();
-    let limit = limit_clause(request.row_limit.map(|rows| rows + 1));
-    let sql = format!("SELECT {} UNION ALL SELECT * FROM temp.sheaf_extract{limit}", first_row.join(", "));
-    let mut writer = ExtractWriter::new(fields)?;
+    let is_read: Vec<bool> = columns.iter().map(|column| scan.is_none_or(|scan| scan.needs(column.field.name()))).collect();
+    let read_columns = columns.iter().zip(&is_read).filter(|(_, is_read)| **is_read);
+    let (first_row, names): (String, String) = read_columns
+        .map(|(column, _)| (format!("{}, ", column.literal), format!("{}, ", quote_identifier(column.field.name()))))
+        .unzip();
+    let limit = limit_clause(row_limit.map(|rows| rows + 1));
+    let sql = format!("SELECT {first_row}0 UNION ALL SELECT {names}0 FROM temp.sheaf_extract{limit}");
+    let mut writer = ExtractWriter::new(columns.into_iter().map(|column| column.field).collect())?;
     let mut cursor = session.query(&sql, Vec::new())?;
     for (index, batch) in (&mut cursor.batches).enumerate() {
         let batch = batch?;
         let skipped = usize::from(index == 0);
-        writer.write(batch.slice(skipped, batch.num_rows() - skipped).columns())?;
+        let batch = batch.slice(skipped, batch.num_rows() - skipped);
+        writer.write_some(batch.columns(), &is_read, batch.num_rows())?;
     }
     writer.finish()
+}
+
+/// Makes a statement wait for the lock of another writer.
+pub fn wait_for_locks(session: &mut DatabaseSession) -> Result<(), ExtractError> {
+    session.fetch_text(&format!("PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}"), Vec::new()).map(drop)
+}
+
+/// Returns the name and the affinity of each column, if this is an ordinary table in UTF-8. The values of a view may have other
+/// types than its columns.
+fn list_affinities(session: &mut DatabaseSession, table: &str) -> Result<Vec<String>, ExtractError> {
+    let check = "SELECT type FROM pragma_table_list(?), pragma_encoding WHERE encoding = 'UTF-8'";
+    let name = table.strip_prefix("main.").unwrap_or(table).to_owned();
+    if session.fetch_text(check, vec![to_array(&JobParam::Text(name))?])? != ["table"] {
+        return Ok(Vec::new());
+    }
+    session.execute(&format!("CREATE TEMP TABLE sheaf_types AS SELECT * FROM {} LIMIT 0", quote_table(table)))?;
+    session.fetch_text("SELECT name, type FROM pragma_table_info('sheaf_types', 'temp')", Vec::new())
+}
+
+/// Returns the SQL of a test, if it is true for the same values as in Sheaf.
+fn render_test(name: &str, affinity: &str, test: &ColumnTest, values: &mut Vec<ArrayRef>) -> Option<String> {
+    let column = quote_identifier(name);
+    let (comparison, text) = match test {
+        ColumnTest::IsNull => return Some(format!("{column} IS NULL")),
+        ColumnTest::IsNotNull => return Some(format!("{column} IS NOT NULL")),
+        ColumnTest::Compare(comparison, text) => (comparison, text),
+    };
+    let (value, collation) = match affinity {
+        "INT" => (JobParam::Int(text.parse().ok()?), ""),
+        "REAL" => (JobParam::Float(text.parse().ok()?), ""),
+        "TEXT" => (JobParam::Text(text.clone()), " COLLATE BINARY"),
+        _ => return None,
+    };
+    values.push(to_array(&value).ok()?);
+    Some(format!("{column}{collation} {} ?", comparison.symbol()))
 }
 
 /// Copies the result of a query to the temporary table, and examines its columns.
@@ -66,6 +123,7 @@ fn copy_rows(
     sql: &str,
     values: Vec<ArrayRef>,
     row_limit: Option<u64>,
+    scan: Option<&DatabaseScan>,
 ) -> Result<Vec<CopiedColumn>, ExtractError> {
     let limit = limit_clause(row_limit.or(Some(0)));
     session.fetch_text(&format!("CREATE TEMP TABLE sheaf_extract AS SELECT * FROM ({sql}\n){limit}"), values.clone())?;
@@ -81,7 +139,22 @@ fn copy_rows(
 
     let summaries: Vec<String> = declared.iter().step_by(2).map(|name| list_value_types(name.as_str())).collect();
     let value_types = session.fetch_text(&format!("SELECT {} FROM temp.sheaf_extract", summaries.join(", ")), Vec::new())?;
-    declared.chunks(2).zip(&value_types).map(|(column, types)| choose_type(&column[0], &column[1], types)).collect()
+    let examine = |(column, types): (&[String], &String)| {
+        let (name, affinity) = (&column[0], &column[1]);
+        let Some(scan) = scan else { return choose_type(name, affinity, types) };
+        // A scan has the types of all rows, which those that meet its condition may not show.
+        let known = scan.columns.iter().find(|(column, _)| column.name == *name).map(|(column, _)| types::parse(&column.kind));
+        let affinity = match known {
+            Some(Some(DataType::Int64)) => "INT",
+            Some(Some(DataType::Float64)) => "REAL",
+            Some(Some(DataType::Binary)) => "BLOB",
+            Some(_) => "TEXT",
+            None => affinity,
+        };
+        choose_type(name, affinity, types)
+            .or_else(|error| if scan.needs(name) { Err(error) } else { choose_type(name, affinity, "null") })
+    };
+    declared.chunks(2).zip(&value_types).map(examine).collect()
 }
 
 /// Dates and times are text, as SQLite's own functions write them.
@@ -105,6 +178,7 @@ fn choose_type(name: &str, affinity: &str, value_types: &str) -> Result<CopiedCo
         "INT" => "integer",
         "REAL" => "real",
         "TEXT" => "text",
+        "BLOB" => "blob",
         _ => "null",
     };
     let mut types: Vec<&str> = value_types.split(',').chain([declared_type]).filter(|name| *name != "null").collect();

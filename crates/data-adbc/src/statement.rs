@@ -6,7 +6,9 @@ use arrow::array::{ArrayRef, BooleanArray, Date32Array, Float64Array, Int64Array
 use arrow::compute::cast;
 use arrow::compute::kernels::cast_utils::{Parser as _, string_to_datetime};
 use arrow::datatypes::{DataType, Date32Type};
+use sheaf_data_formats::database::extraction::ExtractRequest;
 use sheaf_data_formats::database::query::DatabaseQuery;
+use sheaf_data_formats::database::scan::{ColumnTest, DatabaseScan};
 use sheaf_table_spec::{JobParam, quote_identifier};
 
 use crate::error::ExtractError;
@@ -14,10 +16,7 @@ use crate::error::ExtractError;
 /// Returns the text of a query, and the values of its placeholders. `placeholder` receives the first index of each value.
 pub fn render(query: &DatabaseQuery, placeholder: fn(usize, &JobParam) -> String) -> (String, Vec<&JobParam>) {
     match query {
-        DatabaseQuery::Table(name) => {
-            let parts: Vec<String> = name.split('.').map(quote_identifier).collect();
-            (format!("SELECT * FROM {}", parts.join(".")), Vec::new())
-        }
+        DatabaseQuery::Table(name) => (format!("SELECT * FROM {}", quote_table(name)), Vec::new()),
         DatabaseQuery::Sql { parts, rest } => {
             let mut sql = String::new();
             for (index, (text, value)) in parts.iter().enumerate() {
@@ -33,6 +32,25 @@ pub fn render(query: &DatabaseQuery, placeholder: fn(usize, &JobParam) -> String
             (sql, parts.iter().map(|(_, value)| value).collect())
         }
     }
+}
+
+/// Quotes each part of a dotted name.
+pub fn quote_table(name: &str) -> String {
+    name.split('.').map(quote_identifier).collect::<Vec<_>>().join(".")
+}
+
+/// Returns the WHERE clause for the tests of a request that `render_test` accepts, and the limit that applies after it.
+pub fn render_filter<V>(
+    request: &ExtractRequest,
+    values: &mut Vec<V>,
+    render_test: impl Fn(&str, &ColumnTest, &mut Vec<V>) -> Option<String>,
+) -> (String, Option<u64>) {
+    let Some(DatabaseScan { condition: Some(condition), limit, .. }) = &request.scan else {
+        return (String::new(), request.row_limit);
+    };
+    let mut is_exact = true;
+    let clause = condition.render(values, &mut is_exact, &render_test).map(|sql| format!(" WHERE {sql}"));
+    (clause.unwrap_or_default(), request.row_limit.into_iter().chain(limit.filter(|_| is_exact)).min())
 }
 
 /// Returns a LIMIT clause, or nothing.

@@ -1,11 +1,10 @@
 //! The extract writer: hashes rows, encodes them as Parquet files, and sends each file to the parent process.
 
 use std::collections::HashSet;
-use std::io::Write as _;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::array::{ArrayRef, RecordBatch, new_null_array};
+use arrow::datatypes::{Field, FieldRef, Schema, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
@@ -16,6 +15,7 @@ use sheaf_data_formats::types;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::error::ExtractError;
+use crate::parent::send;
 use crate::values::convert;
 
 /// The decoded size of the rows at which a file ends. It bounds the memory of both processes, and of each reader.
@@ -48,6 +48,16 @@ impl ExtractWriter {
         let converter = RowConverter::new(fields.iter().map(|field| SortField::new(field.data_type().clone())).collect())?;
         let schema = Arc::new(Schema::new(fields));
         Ok(Self { file: start_file(&schema)?, schema, file_bytes: 0, converter, rows: 0, hash })
+    }
+
+    /// Like [`ExtractWriter::write`], but with only the columns for which `is_read` is set. The others are null.
+    pub fn write_some(&mut self, columns: &[ArrayRef], is_read: &[bool], rows: usize) -> Result<(), ExtractError> {
+        let mut columns = columns.iter().cloned();
+        let fill = |(field, is_read): (&FieldRef, &bool)| {
+            is_read.then(|| columns.next()).flatten().unwrap_or_else(|| new_null_array(field.data_type(), rows))
+        };
+        let columns: Vec<_> = self.schema.fields().iter().zip(is_read).map(fill).collect();
+        self.write(&columns)
     }
 
     /// Adds the columns of one of the driver's batches.
@@ -85,12 +95,4 @@ fn start_file(schema: &SchemaRef) -> Result<ArrowWriter<Vec<u8>>, ExtractError> 
 fn send_file(file: ArrowWriter<Vec<u8>>) -> Result<(), ExtractError> {
     let content = file.into_inner()?;
     Ok(send(&DriverMessage::File(content.len()), &content)?)
-}
-
-/// Writes a message, and the bytes that it announces, to standard output.
-pub fn send(message: &DriverMessage, content: &[u8]) -> std::io::Result<()> {
-    let mut stdout = std::io::stdout().lock();
-    writeln!(stdout, "{}", serde_json::to_string(message)?)?;
-    stdout.write_all(content)?;
-    stdout.flush()
 }

@@ -195,7 +195,7 @@ impl QueryInputs {
             sql_models: &job.sql_models,
             now_ns,
             unpruned_tables: checked_tables(job),
-            result_use: QueryResultUse::AllFiles,
+            result_use: if job.only_writes() { QueryResultUse::Written } else { QueryResultUse::AllFiles },
         };
         let mut execution = execution.clone();
         if in_place::is_likely(job, &query) {

@@ -459,9 +459,18 @@ async fn rows_are_added_to_the_partitions_of_a_delta_table() {
         .to_string();
     assert!(error.contains("partitioned by `name`, and the new rows have no such column"), "{error}");
     let layout = write::plan_layout(&folder.stores, &lake, rows.schema(), DeltaWriteOptions::default()).await.unwrap();
-    let file_layout = FileLayout { delta: Some(layout.clone()), ..FileLayout::default() };
+    let file_layout = FileLayout {
+        table: Some(sheaf_data_formats::lake::table_layout::TableLayout::Delta(Box::new(layout.clone()))),
+        ..FileLayout::default()
+    };
     let target = FragmentTarget { directory: folder.location("fragments"), layout: file_layout.clone(), is_on_own_disk: false };
-    let mut writer = FragmentWriter::new(&folder.stores, &target, rows.schema(), usize::MAX);
+    let mut writer = FragmentWriter::new(
+        &folder.stores,
+        &target,
+        rows.schema(),
+        usize::MAX,
+        Box::new(sheaf_sql_planner::constraints::SqlConstraintEvaluator::new(&folder.stores)),
+    );
     writer.push(&rows.slice(0, 7)).await.unwrap();
     writer.push(&rows.slice(7, 23)).await.unwrap();
     let output = EncodedOutput { layout: file_layout, fragments: writer.finish().await.unwrap() };

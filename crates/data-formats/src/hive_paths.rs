@@ -36,8 +36,8 @@ pub fn format_partition_segment(name: &str, value: &str) -> String {
     format!("{name}={text}/")
 }
 
-/// Checks that rows of this schema can be partitioned by `columns`.
-pub fn check_partition_columns(schema: &Schema, columns: &[String]) -> Result<(), JobError> {
+/// Checks that rows of this schema can be partitioned by `columns`. The names of directories allow fewer types than a log.
+pub fn check_partition_columns(schema: &Schema, columns: &[String], has_directories: bool) -> Result<(), JobError> {
     for (index, name) in columns.iter().enumerate() {
         let error = |reason: &str| JobError::at("", format!("cannot partition by `{name}`: {reason}"));
         let Some((_, field)) = schema.column_with_name(name) else {
@@ -49,6 +49,9 @@ pub fn check_partition_columns(schema: &Schema, columns: &[String]) -> Result<()
         }
         if index + 1 == schema.fields().len() {
             return Err(error("no column would remain for the files").hint("select another column in `prepare`"));
+        }
+        if !has_directories {
+            continue;
         }
         // Readers skip directories that start with an underscore.
         if !name.starts_with(char::is_alphanumeric) || !name.chars().all(|c| c.is_alphanumeric() || "_- ".contains(c)) {

@@ -7,9 +7,10 @@
 use std::collections::HashSet;
 
 use arrow::datatypes::SchemaRef;
-use sheaf_data_formats::lake::delta::commit::{DeltaWriteOptions, NewDataFile};
+use sheaf_data_formats::lake::delta::commit::NewDataFile;
 use sheaf_data_formats::lake::delta::vacuum::{RUN_PREFIX, UNCOMMITTED};
 use sheaf_data_formats::lake::delta::{DeltaLayout, write};
+use sheaf_data_formats::lake::table_layout::TableLayout;
 use sheaf_data_storage::json_store::join;
 use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::{DiagnosticCode, ExecutionError, ExecutionErrorKind};
@@ -32,28 +33,17 @@ pub struct DeltaCommitter {
     layout: Option<Box<DeltaLayout>>,
 }
 
-pub(super) fn write_options(target: &OutputTarget) -> DeltaWriteOptions {
-    DeltaWriteOptions {
-        run: target.run().to_owned(),
-        writer: target.writer.clone(),
-        mode: target.mode,
-        partition_by: target.partition_by.clone(),
-        options: target.options.clone(),
-        scope: target.scope.clone(),
-    }
-}
-
 /// Checks that an existing table may be written, or that the directory of a new table holds only the files of killed
 /// runs.
 pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
     let location = target.canonical_location(stores)?;
     if write::is_table(stores, &location).await? {
-        return Ok(write::check_write(stores, &location, write_options(target)).await?);
+        return Ok(write::check_write(stores, &location, target.write_options()).await?);
     }
     let existing = stores.list(&location).await?;
     // Another run may have created the table just now.
     if existing.iter().any(|file| file.starts_with(&join(&location, "_delta_log/"))) {
-        return Ok(write::check_write(stores, &location, write_options(target)).await?);
+        return Ok(write::check_write(stores, &location, target.write_options()).await?);
     }
     check_no_table_log(stores, &location, &existing).await?;
     let mut names = existing.iter().filter_map(|file| file.strip_prefix(&location)).map(|name| name.trim_start_matches('/'));
@@ -72,8 +62,8 @@ pub(super) async fn check_columns(
 ) -> Result<DeltaLayout, ExecutionError> {
     let location = target.canonical_location(stores)?;
     match is_complete {
-        true => Ok(write::plan_layout(stores, &location, columns, write_options(target)).await?),
-        false => Ok(write::check_columns(stores, &location, columns, write_options(target)).await?),
+        true => Ok(write::plan_layout(stores, &location, columns, target.write_options()).await?),
+        false => Ok(write::check_columns(stores, &location, columns, target.write_options()).await?),
     }
 }
 
@@ -92,8 +82,10 @@ pub(super) async fn resume_commit(
     if let Some(location) = find_committed(stores, target).await? {
         return Ok(Some(location));
     }
-    let committer =
-        DeltaCommitter { layout: commit.layout.map(Box::new), ..DeltaCommitter::new(stores, target, commit.attempt)? };
+    let committer = DeltaCommitter {
+        layout: commit.layout.as_ref().and_then(TableLayout::as_delta).cloned().map(Box::new),
+        ..DeltaCommitter::new(stores, target, commit.attempt)?
+    };
     let names = committer.list_staged_names().await?;
     match commit.files.iter().all(|file| names.contains(&file.name) || names.contains(&staged_name(&file.name))) {
         true => committer.commit(commit.files).await.map(Some),
@@ -177,7 +169,7 @@ impl DeltaCommitter {
 
     /// Returns the layout of the files, or rejects rows that do not fit the table.
     pub(super) async fn plan_layout(&mut self, schema: SchemaRef) -> Result<DeltaLayout, ExecutionError> {
-        let layout = write::plan_layout(&self.stores, &self.location, schema, write_options(&self.target)).await?;
+        let layout = write::plan_layout(&self.stores, &self.location, schema, self.target.write_options()).await?;
         self.layout = Some(Box::new(layout.clone()));
         Ok(layout)
     }
@@ -235,7 +227,7 @@ impl DeltaCommitter {
             .layout
             .take()
             .ok_or_else(|| ExecutionError::internal("the files of a Delta table were written without a layout"))?;
-        let result = write::commit_files(&stores, &self.location, write_options(&self.target), *layout, files).await;
+        let result = write::commit_files(&stores, &self.location, self.target.write_options(), *layout, files).await;
         let Err(error) = result else { return Ok(self.location) };
         // A job error means that the commit was rejected. After any other error, only the log tells the outcome.
         let committed_rows = match error.is_job_error() {

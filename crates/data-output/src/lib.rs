@@ -9,15 +9,18 @@
 //! leader still does therefore either concerns files that nobody needs, or is a step of the commit that its successor
 //! makes too.
 //!
-//! The commits of different runs to one location are serialized: by the log of a Delta table, and otherwise by `lock`.
+//! The commits of different runs to one location are serialized: by the log of a Delta table, by a catalog or a database, and
+//! otherwise by `lock`.
 //! `cleanup` removes the staged files of dead jobs.
 
 mod cleanup;
 mod conflicts;
 mod contents;
+mod database;
 mod delta;
 mod directory;
 pub mod files;
+mod iceberg;
 mod lease;
 mod lock;
 mod marker;
@@ -32,15 +35,17 @@ pub mod text_rows;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use sheaf_data_formats::hive_paths::check_partition_columns;
-use sheaf_data_formats::lake::delta::DeltaLayout;
 use sheaf_data_formats::lake::delta::write::{is_table, plan_layout};
+use sheaf_data_formats::lake::table_layout::TableLayout;
 use sheaf_data_formats::lake::write_scope::select_partition_columns;
 use sheaf_data_storage::stores::{StoreRegistry, is_remote};
 use sheaf_errors::{ExecutionError, JobError};
-use sheaf_table_spec::TableFormat;
+use sheaf_table_spec::{TableFormat, WriteMode};
 
+use self::database::DatabaseCommitter;
 use self::delta::DeltaCommitter;
 use self::directory::DirectoryCommitter;
+use self::iceberg::IcebergCommitter;
 use self::lease::LeaseRenewal;
 pub use self::marker::{MARKER, OutputMarker};
 use self::objects::ObjectCommitter;
@@ -96,6 +101,10 @@ enum ProtocolCommitter {
     Delta(DeltaCommitter),
     /// A single text file that is replaced.
     TextFile(TextFileCommitter),
+    /// A new snapshot of a table in an Iceberg catalog.
+    Iceberg(IcebergCommitter),
+    /// A transaction of a database.
+    Database(DatabaseCommitter),
 }
 
 /// The protocol by which files are committed.
@@ -104,11 +113,16 @@ enum CommitProtocol {
     Objects,
     Delta,
     TextFile(TextFormat),
+    Iceberg,
+    Database,
 }
 
 impl OutputTarget {
     /// Chooses the commit protocol. A directory rename is possible neither in an object store nor if any rows stay.
     async fn commit_protocol(&self, stores: &StoreRegistry) -> Result<CommitProtocol, ExecutionError> {
+        if let Some((connection, _)) = self.find_connection_table() {
+            return self.choose_connection_protocol(stores, connection);
+        }
         stores.check_writable(&self.location).map_err(denied_to_job_error)?;
         if let NamedFormat::TextFile(format) = text_file::infer_format(stores, self).await? {
             return Ok(CommitProtocol::TextFile(format));
@@ -119,6 +133,22 @@ impl OutputTarget {
             (false, _) | (_, true) => CommitProtocol::Objects,
             (_, false) => CommitProtocol::Directory,
         })
+    }
+
+    /// Chooses the protocol for a table of a connection, after checking that it may be written.
+    fn choose_connection_protocol(&self, stores: &StoreRegistry, name: &str) -> Result<CommitProtocol, ExecutionError> {
+        let connection = stores.connection(name).map_err(denied_to_job_error)?;
+        let own_format = connection.is_catalog().then_some(TableFormat::Iceberg);
+        let (message, hint) = if !connection.has_flag("writable") {
+            (format!("the connection `{name}` can only be read"), "give it the setting `\"writable\": true`")
+        } else if self.mode == WriteMode::ReplaceOwn {
+            (format!("writing to {} needs a mode", self.location), "set `mode: append` or `mode: overwrite` (`--mode`)")
+        } else if (self.format.is_some() && self.format != own_format) || self.options.schema_mode.is_some() {
+            (format!("{} keeps its own format and columns", self.location), "remove `format` and `schema_mode`")
+        } else {
+            return Ok(if connection.is_catalog() { CommitProtocol::Iceberg } else { CommitProtocol::Database });
+        };
+        Err(JobError::at("", message).hint(hint).into())
     }
 
     /// Returns the error that [`OutputTarget::open`] would return, without creating anything.
@@ -139,6 +169,8 @@ impl OutputTarget {
             }
             CommitProtocol::Delta => delta::check(stores, self).await,
             CommitProtocol::TextFile(_) => text_file::check(stores, self).await,
+            CommitProtocol::Iceberg => iceberg::plan_layout(stores, self).await.map(drop),
+            CommitProtocol::Database => Ok(database::check(self)?),
         }
     }
 
@@ -157,10 +189,15 @@ impl OutputTarget {
         columns: SchemaRef,
         is_complete: bool,
     ) -> Result<(), ExecutionError> {
-        check_partition_columns(&columns, &self.partition_by)?;
         let partition_columns = match self.commit_protocol(stores).await? {
-            CommitProtocol::Delta => delta::check_columns(stores, self, columns, is_complete).await?.partition_schema()?,
+            CommitProtocol::Iceberg => return iceberg::check_columns(stores, self, columns, is_complete).await,
+            CommitProtocol::Database => return database::check_columns(stores, self, &columns).await,
+            CommitProtocol::Delta => {
+                check_partition_columns(&columns, &self.partition_by, /* has_directories */ false)?;
+                delta::check_columns(stores, self, columns, is_complete).await?.partition_schema()?
+            }
             CommitProtocol::Directory | CommitProtocol::Objects | CommitProtocol::TextFile(_) => {
+                check_partition_columns(&columns, &self.partition_by, /* has_directories */ true)?;
                 select_partition_columns(&columns, &self.partition_by)?
             }
         };
@@ -171,12 +208,26 @@ impl OutputTarget {
     }
 
     /// Like [`OutputCommitter::plan_layout`], without creating anything.
-    pub async fn plan_layout(&self, stores: &StoreRegistry, schema: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
+    pub async fn plan_layout(&self, stores: &StoreRegistry, schema: SchemaRef) -> Result<Option<TableLayout>, ExecutionError> {
         let stores = &stores.with_read_cache();
-        if !self.is_delta_table(stores).await? {
-            return Ok(None);
+        match self.commit_protocol(stores).await? {
+            CommitProtocol::Delta => {
+                let layout = plan_layout(stores, &self.canonical_location(stores)?, schema, self.write_options()).await?;
+                Ok(Some(TableLayout::Delta(Box::new(layout))))
+            }
+            CommitProtocol::Iceberg => {
+                Ok(iceberg::plan_layout(stores, self).await?.map(|layout| TableLayout::Iceberg(Box::new(layout))))
+            }
+            _ => Ok(None),
         }
-        Ok(Some(plan_layout(stores, &self.canonical_location(stores)?, schema, delta::write_options(self)).await?))
+    }
+
+    /// Creates a missing Iceberg table for rows of this schema. Its catalog assigns the location and the field IDs of the files.
+    pub async fn create_table(&self, stores: &StoreRegistry, schema: &SchemaRef) -> Result<(), ExecutionError> {
+        if self.find_connection_table().is_some() && matches!(self.commit_protocol(stores).await?, CommitProtocol::Iceberg) {
+            iceberg::create_table(stores, self, schema).await?;
+        }
+        Ok(())
     }
 
     /// Starts writing. Fails if the location is not allowed, or if it would replace another owner's output.
@@ -200,6 +251,10 @@ impl OutputTarget {
         record: impl Future<Output = Result<(), ExecutionError>>,
     ) -> Result<OutputCommitter, ExecutionError> {
         let attempt = attempt.unwrap_or(SOLE_ATTEMPT);
+        if self.find_connection_table().is_some() {
+            let protocol = self.open_protocol(self.commit_protocol(stores).await?, stores, stores, attempt).await?;
+            return Ok(OutputCommitter { protocol, lease: None, warnings: Vec::new() });
+        }
         stores.check_writable(&self.location).map_err(denied_to_job_error)?;
         let location = self.canonical_location(stores)?;
         let table_stores = &stores.with_read_cache();
@@ -226,18 +281,11 @@ impl OutputTarget {
         let ((), warnings, protocol) = (recorded?, warnings?, protocol?);
 
         let is_new_directory = stores.resolve_local_path(&location).is_ok_and(|directory| !directory.exists());
-        let protocol = match protocol {
-            CommitProtocol::Directory => ProtocolCommitter::Directory(DirectoryCommitter::open(stores, self, attempt).await?),
-            CommitProtocol::Objects => ProtocolCommitter::Objects(ObjectCommitter::open(stores, self, attempt).await?),
-            CommitProtocol::Delta => ProtocolCommitter::Delta(DeltaCommitter::open(table_stores, self, attempt).await?),
-            CommitProtocol::TextFile(format) => {
-                ProtocolCommitter::TextFile(TextFileCommitter::open(stores, self, format, attempt).await?)
-            }
-        };
+        let protocol = self.open_protocol(protocol, stores, table_stores, attempt).await?;
 
         let file = match &protocol {
             _ if attempt != SOLE_ATTEMPT => None,
-            ProtocolCommitter::TextFile(_) => None,
+            ProtocolCommitter::TextFile(_) | ProtocolCommitter::Iceberg(_) | ProtocolCommitter::Database(_) => None,
             ProtocolCommitter::Directory(directory) => Some(directory.lease_file()),
             ProtocolCommitter::Objects(_) | ProtocolCommitter::Delta(_) => Some(self.lease_file(stores)?),
         };
@@ -245,6 +293,26 @@ impl OutputTarget {
         let renewal = lease::acquire(stores, self, file).await?;
         let lease = StagingLease { stores: stores.clone(), target: self.clone(), renewal, is_new_directory };
         Ok(OutputCommitter { protocol, lease: Some(lease), warnings })
+    }
+
+    /// Opens a committer. `table_stores` may have the listing of a Delta table's log.
+    async fn open_protocol(
+        &self,
+        protocol: CommitProtocol,
+        stores: &StoreRegistry,
+        table_stores: &StoreRegistry,
+        attempt: u64,
+    ) -> Result<ProtocolCommitter, ExecutionError> {
+        Ok(match protocol {
+            CommitProtocol::Directory => ProtocolCommitter::Directory(DirectoryCommitter::open(stores, self, attempt).await?),
+            CommitProtocol::Objects => ProtocolCommitter::Objects(ObjectCommitter::open(stores, self, attempt).await?),
+            CommitProtocol::Delta => ProtocolCommitter::Delta(DeltaCommitter::open(table_stores, self, attempt).await?),
+            CommitProtocol::TextFile(format) => {
+                ProtocolCommitter::TextFile(TextFileCommitter::open(stores, self, format, attempt).await?)
+            }
+            CommitProtocol::Iceberg => ProtocolCommitter::Iceberg(Box::pin(IcebergCommitter::open(stores, self, attempt)).await?),
+            CommitProtocol::Database => ProtocolCommitter::Database(DatabaseCommitter::new(stores, self, attempt)),
+        })
     }
 
     /// Completes the commit of an earlier attempt, however far it got, and returns the location of the output.
@@ -261,6 +329,8 @@ impl OutputTarget {
             CommitProtocol::Directory => directory::resume_commit(stores, self, commit, attempt).await,
             CommitProtocol::Objects => objects::resume_commit(stores, self, commit, attempt).await,
             CommitProtocol::Delta => delta::resume_commit(stores, self, commit).await,
+            CommitProtocol::Iceberg => Box::pin(iceberg::resume_commit(stores, self, commit)).await,
+            CommitProtocol::Database => Box::pin(database::resume_commit(stores, self, commit)).await,
             CommitProtocol::TextFile(_) => Ok(None),
         }
     }
@@ -271,18 +341,24 @@ impl OutputTarget {
             CommitProtocol::Directory => directory::find_committed(stores, self),
             CommitProtocol::Objects => objects::find_committed(stores, self).await,
             CommitProtocol::Delta => delta::find_committed(stores, self).await,
-            CommitProtocol::TextFile(_) => Ok(None),
+            CommitProtocol::Iceberg => iceberg::find_committed(stores, self).await,
+            // Repeating these commits changes nothing.
+            CommitProtocol::TextFile(_) | CommitProtocol::Database => Ok(None),
         }
     }
 }
 
 impl OutputCommitter {
-    /// Returns the layout that the files must have if the output is a Delta table. Fails if the schema does not fit the
-    /// table.
-    pub async fn plan_layout(&mut self, schema: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
+    /// Returns the layout that the files must have if the output is a Delta or Iceberg table. Fails if the schema does not fit
+    /// the table.
+    pub async fn plan_layout(&mut self, schema: SchemaRef) -> Result<Option<TableLayout>, ExecutionError> {
         match &mut self.protocol {
-            ProtocolCommitter::Delta(committer) => committer.plan_layout(schema).await.map(Some),
-            ProtocolCommitter::Directory(_) | ProtocolCommitter::Objects(_) | ProtocolCommitter::TextFile(_) => Ok(None),
+            ProtocolCommitter::Delta(committer) => Ok(Some(TableLayout::Delta(Box::new(committer.plan_layout(schema).await?)))),
+            ProtocolCommitter::Iceberg(committer) => {
+                committer.layout.check_columns(schema, /* is_complete */ true)?;
+                Ok(Some(TableLayout::Iceberg(committer.layout.clone())))
+            }
+            _ => Ok(None),
         }
     }
 
@@ -293,6 +369,8 @@ impl OutputCommitter {
             ProtocolCommitter::Objects(objects) => objects.staging_directory(),
             ProtocolCommitter::Delta(committer) => committer.staging_directory(),
             ProtocolCommitter::TextFile(committer) => committer.staging.clone(),
+            ProtocolCommitter::Iceberg(committer) => committer.staging.clone(),
+            ProtocolCommitter::Database(committer) => committer.staging.clone(),
         }
     }
 
@@ -300,7 +378,7 @@ impl OutputCommitter {
     pub fn upload_prefix(&self) -> Option<String> {
         match &self.protocol {
             ProtocolCommitter::Objects(objects) => objects.upload_prefix(),
-            ProtocolCommitter::Directory(_) | ProtocolCommitter::Delta(_) | ProtocolCommitter::TextFile(_) => None,
+            _ => None,
         }
     }
 
@@ -311,6 +389,8 @@ impl OutputCommitter {
             ProtocolCommitter::Objects(objects) => objects.commit(&files).await,
             ProtocolCommitter::Delta(committer) => committer.commit(files).await,
             ProtocolCommitter::TextFile(committer) => committer.commit(&files).await,
+            ProtocolCommitter::Iceberg(committer) => Box::pin(committer.commit(files)).await,
+            ProtocolCommitter::Database(committer) => Box::pin(committer.commit(&files)).await,
         };
         if let Some(lease) = self.lease {
             lease.release().await;
@@ -324,7 +404,8 @@ impl OutputCommitter {
             ProtocolCommitter::Directory(directory) => directory.discard().await,
             ProtocolCommitter::Objects(objects) => objects.discard().await,
             ProtocolCommitter::Delta(committer) => committer.discard().await,
-            ProtocolCommitter::TextFile(_) => {}
+            ProtocolCommitter::Iceberg(committer) => Box::pin(committer.discard()).await,
+            ProtocolCommitter::TextFile(_) | ProtocolCommitter::Database(_) => {}
         }
         if let Some(lease) = self.lease {
             lease.release().await;

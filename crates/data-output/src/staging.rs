@@ -8,7 +8,8 @@ use std::path::Path;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
-use sheaf_data_formats::lake::delta::{DeltaLayout, FileDescription};
+use sheaf_data_formats::lake::delta::FileDescription;
+use sheaf_data_formats::lake::table_layout::TableLayout;
 use sheaf_data_formats::lake::write_scope::WriteScope;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::json_store::join;
@@ -33,7 +34,7 @@ pub struct StagedFile {
     pub name: String,
     /// The number of rows.
     pub rows: u64,
-    /// The file's entry in the Delta log, if the output is a Delta table.
+    /// The file's entry in the metadata of a Delta or Iceberg table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delta: Option<FileDescription>,
     /// The upload that the commit completes, if the output is a directory in an object store.
@@ -48,8 +49,8 @@ pub struct StagedCommit {
     pub attempt: u64,
     /// The staged files, in order.
     pub files: Vec<StagedFile>,
-    /// The layout of the files, if the output is a Delta table.
-    pub layout: Option<DeltaLayout>,
+    /// The layout of the files, if the output is a Delta or Iceberg table.
+    pub layout: Option<TableLayout>,
     /// The scope of the write. Older releases did not record it.
     #[serde(default)]
     pub scope: WriteScope,

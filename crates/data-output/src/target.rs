@@ -1,11 +1,15 @@
 //! The destination of an output, and the checks and errors that all commit protocols share.
 
+use std::sync::Arc;
+
+use sheaf_data_formats::inference::schema_workers::SchemaWorkers;
+use sheaf_data_formats::lake::delta::commit::DeltaWriteOptions;
 use sheaf_data_formats::lake::table_logs::{self, TableLogKind};
 use sheaf_data_formats::lake::write_scope::WriteScope;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
-use sheaf_table_spec::{TableFormat, WriteMode, WriteOptions};
+use sheaf_table_spec::{CONNECTION_SCHEME, TableFormat, WriteMode, WriteOptions};
 
 /// The number of the attempt of a job that is never resumed, and of the attempts of older releases.
 pub(crate) const SOLE_ATTEMPT: u64 = 0;
@@ -16,7 +20,7 @@ pub(crate) const NOTHING_PUBLISHED: &str = "nothing was published";
 /// The destination of an output, and its owner.
 #[derive(Debug, Clone, Default)]
 pub struct OutputTarget {
-    /// The output directory, which is local or in an object store.
+    /// The output directory, which is local or in an object store, or the table of a connection.
     pub location: String,
     /// The write mode, which determines what happens to existing rows.
     pub mode: WriteMode,
@@ -38,12 +42,31 @@ pub struct OutputTarget {
     pub token: String,
     /// The ID of the first job of the run, if this one is a retry.
     pub first_job: Option<String>,
+    /// The workers that run the driver of a database. Without them, this process does.
+    pub workers: Option<Arc<dyn SchemaWorkers>>,
 }
 
 impl OutputTarget {
     /// Returns the ID of the run, which is the idempotency token of its commit.
     pub fn run(&self) -> &str {
         self.first_job.as_ref().unwrap_or(&self.token)
+    }
+
+    /// Returns the connection and the name of the table, if the output is that of a database or a catalog.
+    pub fn find_connection_table(&self) -> Option<(&str, &str)> {
+        self.location.strip_prefix(CONNECTION_SCHEME).map(|rest| rest.split_once('/').unwrap_or((rest, "")))
+    }
+
+    /// Returns the options of a write to a table with a log.
+    pub(crate) fn write_options(&self) -> DeltaWriteOptions {
+        DeltaWriteOptions {
+            run: self.run().to_owned(),
+            writer: self.writer.clone(),
+            mode: self.mode,
+            partition_by: self.partition_by.clone(),
+            options: self.options.clone(),
+            scope: self.scope.clone(),
+        }
     }
 
     /// Returns whether the write replaces all existing rows. Any other adds its files to those that it keeps.
@@ -122,6 +145,7 @@ pub(crate) fn with_outcome(error: ExecutionError, outcome: &str) -> ExecutionErr
     ExecutionError {
         retry: error.retry,
         code: error.code,
+        is_conflict: error.is_conflict,
         ..ExecutionError::new(error.kind, format!("{}; {outcome}", error.message))
     }
 }

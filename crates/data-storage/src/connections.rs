@@ -89,6 +89,11 @@ impl ConnectionConfig {
         self.driver == "iceberg"
     }
 
+    /// Returns whether a setting such as `writable` is true.
+    pub fn has_flag(&self, name: &str) -> bool {
+        self.settings.0.get(name) == Some(&Value::Bool(true))
+    }
+
     /// Returns whether a namespace may use the connection.
     ///
     /// Namespaces that were never created share one store, and with it their extracts. Of them, only `default` can be listed.

@@ -217,6 +217,9 @@ pub struct ParquetRewrite {
     /// The deletion vector descriptor from the Delta Lake transaction log, as JSON.
     #[serde(rename = "deleted")]
     pub deletion_vector: Option<String>,
+    /// The descriptor of a deletion vector outside of which all rows count as deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selection_vector: Option<String>,
     /// Columns of the file that are left out, because the table has another column of the same name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "hidden")]
@@ -247,7 +250,7 @@ pub struct ParquetRewrite {
 impl ParquetRewrite {
     /// Returns whether any row may be deleted.
     pub fn has_deletes(&self) -> bool {
-        self.deletion_vector.is_some() || !self.delete_files.is_empty()
+        self.deletion_vector.is_some() || self.selection_vector.is_some() || !self.delete_files.is_empty()
     }
 
     /// Returns whether a column or a nested field is renamed or left out.

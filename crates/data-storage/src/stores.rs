@@ -16,6 +16,7 @@ mod deletion;
 mod federation;
 mod gcs;
 mod grants;
+mod hdfs;
 mod idle_timeout;
 mod listing;
 mod location;
@@ -30,6 +31,7 @@ mod s3_copy;
 mod spliced;
 mod unsigned;
 mod uploads;
+pub mod vended;
 mod web;
 
 use std::any::Any;

@@ -41,12 +41,23 @@ pub struct ExecutionError {
     /// The cause, if it has a code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<ErrorCode>,
+    /// Whether the cause is an [`ErrorKind::Conflict`](crate::ErrorKind::Conflict).
+    #[serde(skip)]
+    pub is_conflict: bool,
 }
 
 impl ExecutionError {
     /// Creates an error that is not retryable.
     pub fn new(kind: ExecutionErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: truncate_message(message.into()), errors: Vec::new(), retry: false, own: false, code: None }
+        Self {
+            kind,
+            message: truncate_message(message.into()),
+            errors: Vec::new(),
+            retry: false,
+            own: false,
+            code: None,
+            is_conflict: false,
+        }
     }
 
     /// Creates an internal error.
@@ -57,7 +68,8 @@ impl ExecutionError {
     /// Creates an error from errors in the job file.
     pub fn job(errors: Vec<JobError>) -> Self {
         let message = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
-        Self { code: errors.first().and_then(JobError::code), errors, ..Self::new(ExecutionErrorKind::Job, message) }
+        let is_conflict = errors.iter().any(|error| error.kind == crate::ErrorKind::Conflict);
+        Self { code: errors.first().and_then(JobError::code), errors, is_conflict, ..Self::new(ExecutionErrorKind::Job, message) }
     }
 
     /// Prefixes the message with the operation that failed, such as `read shard 7`.

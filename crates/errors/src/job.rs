@@ -27,6 +27,8 @@ pub enum ErrorKind {
     UnknownColumn(String),
     /// An error with a code and no further details.
     Coded(ErrorCode),
+    /// Another writer has changed what a job read, so the job may succeed if it reads the table again.
+    Conflict,
     /// Any other error.
     #[default]
     Other,
@@ -70,7 +72,7 @@ impl JobError {
         match self.kind {
             ErrorKind::UnknownColumn(_) => Some(ErrorCode::UnknownColumn),
             ErrorKind::Coded(code) => Some(code),
-            ErrorKind::Other => None,
+            ErrorKind::Conflict | ErrorKind::Other => None,
         }
     }
 

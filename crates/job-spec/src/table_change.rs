@@ -54,12 +54,13 @@ impl Job {
             ..WriteOptions::default()
         };
         self.catalog_settings().label_commit(&mut options);
-        let write = WriteSpec {
-            prepared: Some(find_table(&self.tables, &change.table, "prepare")?.path.clone()),
-            mode: WriteMode::Append,
-            options,
-            ..WriteSpec::default()
-        };
+        let target = find_table(&self.tables, &change.table, "prepare")?;
+        if target.connection.is_some() {
+            let message =
+                format!("{} changes only Delta tables, and `{}` belongs to a connection", change.operation.name(), change.table);
+            return Err(JobError::at("prepare", message).hint("write its rows with INSERT INTO or INSERT OVERWRITE"));
+        }
+        let write = WriteSpec { prepared: Some(target.path.clone()), mode: WriteMode::Append, options, ..WriteSpec::default() };
         if !self.only_writes() || (self.write != WriteSpec::default() && self.write != write) {
             let message = format!("a job that runs {} cannot also check, train on or write rows", change.operation.name());
             return Err(JobError::at("prepare", message).hint("move the other sections to a job of their own"));

@@ -21,6 +21,7 @@ use sheaf_data_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, RO
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_statistics::drift::DriftCounts;
+use sheaf_sql_planner::constraints::SqlConstraintEvaluator;
 
 /// The number of output rows, and their drift counts if they are monitored.
 pub type ChunkSummary = (u64, Option<DriftCounts>);
@@ -50,7 +51,9 @@ pub async fn write_chunk(
     stores: &StoreRegistry,
     target: Option<&FragmentTarget>,
 ) -> Result<(ChunkOutput, ChunkSummary), ExecutionError> {
-    let mut writer = target.map(|target| FragmentWriter::new(stores, target, transform.schema(), buffer_bytes(target)));
+    let evaluator = Box::new(SqlConstraintEvaluator::new(stores));
+    let mut writer =
+        target.map(|target| FragmentWriter::new(stores, target, transform.schema(), buffer_bytes(target), evaluator));
     let mut drift_counts = transform.empty_drift_counts();
     let mut skew = SkewCounts::default();
     let mut row_count = 0;

@@ -3,6 +3,7 @@
 //! Queries are rewritten so that their results depend only on their inputs. `sheaf-sql-distributed` distributes the plans.
 
 mod column_references;
+pub mod constraints;
 pub mod execution_context;
 pub mod frontend;
 pub mod local;

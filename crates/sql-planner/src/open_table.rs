@@ -2,12 +2,14 @@
 //!
 //! Pinning records the current version of a file, so that a later read fails if the file has changed.
 
+mod database_scan;
 pub mod partition_filter;
 mod pruning;
+pub mod read_filter;
 mod row_need;
 mod spark;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use sheaf_data_formats::formats;
 use sheaf_data_formats::inference::schema_workers::InferenceContext;
@@ -96,7 +98,7 @@ async fn open_files(
     if let Some(mut snapshot) = Box::pin(versions::read_snapshot(context, &listing, table, planner, &job_path)).await? {
         let mut counted_rows = None;
         // The files of an earlier version may be gone, and a query of it says so.
-        let is_latest = table.version.is_none() && table.as_of.is_none() && table.file_selection.is_none();
+        let is_latest = table.is_latest() && table.file_selection.is_none();
         if let Some(pruner) = pruner.filter(|_| is_latest)
             && let Some(need) = Box::pin(pruner.find_row_need(context.stores, &snapshot)).await
         {
@@ -106,7 +108,7 @@ async fn open_files(
             }
         } else if let Some(FileSelection::Listed(locations)) = &table.file_selection {
             keep_listed_files(&mut snapshot.files, locations, |file| &file.location)?;
-        } else if let Some(pruner) = pruner.filter(|_| snapshot.statistics.is_some()) {
+        } else if let Some(pruner) = pruner.filter(|_| snapshot.statistics.is_some() || table.changes_from.is_some()) {
             let partitions = snapshot_table::partition_values(&snapshot);
             if let Some(selected_files) = pruner.needed_files_with_statistics(context.stores, &partitions, Some(&snapshot)).await
             {
@@ -208,8 +210,10 @@ fn keep_needed_files(files: &mut Vec<SnapshotFile>, need: RowNeed) -> Option<u64
     None
 }
 
-fn keep_listed_files<T>(files: &mut Vec<T>, locations: &BTreeSet<String>, locate: fn(&T) -> &String) -> Result<(), DataError> {
-    files.retain(|file| locations.contains(locate(file)));
+fn keep_listed_files<T>(files: &mut Vec<T>, locations: &[String], locate: fn(&T) -> &String) -> Result<(), DataError> {
+    let positions: HashMap<&String, usize> = locations.iter().zip(0..).collect();
+    files.retain(|file| positions.contains_key(locate(file)));
+    files.sort_by_key(|file| positions[locate(file)]);
     match files.len() == locations.len() {
         true => Ok(()),
         false => Err(DataError::internal("table", format!("{} of {} selected files were found", files.len(), locations.len()))),

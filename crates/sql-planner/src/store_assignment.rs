@@ -25,6 +25,14 @@ pub fn can_assign(from: &DataType, to: &DataType, dialect: SqlDialect) -> bool {
     }
 }
 
+/// Like [`can_assign`], for a Delta table. In Spark's dialect, Delta Lake also casts text and booleans, and fails for a value that
+/// it cannot cast.
+pub fn can_assign_to_delta(from: &DataType, to: &DataType, dialect: SqlDialect) -> bool {
+    let is_scalar = |side: &DataType| side.is_numeric() || *side == DataType::Boolean;
+    let is_cast = is_scalar(to) && (is_scalar(from) || canonical_type(from) == DataType::Utf8);
+    (dialect == SqlDialect::Spark && is_cast) || can_assign(from, to, dialect)
+}
+
 /// Returns the SQL that converts a value whose type [`can_assign`] accepts.
 pub fn assign_sql(value: &str, from: &DataType, to: &DataType, dialect: SqlDialect) -> String {
     let cast = cast_sql(value, to, dialect);

@@ -17,6 +17,8 @@ pub enum ChangeOperation {
     Optimize,
     /// An overwrite whose `replace_where` selects rows within files. It runs as a generated `MERGE`.
     Replace,
+    /// `ALTER TABLE … ADD CONSTRAINT`, which searches for the rows that violate it, and changes none.
+    AddConstraint,
 }
 
 impl ChangeOperation {
@@ -28,6 +30,7 @@ impl ChangeOperation {
             Self::Delete => "DELETE",
             Self::Optimize => "OPTIMIZE",
             Self::Replace => "WRITE",
+            Self::AddConstraint => "ADD CONSTRAINT",
         }
     }
 }
@@ -51,7 +54,7 @@ pub struct ChangeCounts {
 pub fn find_table<'t>(tables: &'t [TableSpec], name: &str, path: &str) -> Result<&'t TableSpec, JobError> {
     let exact = tables.iter().rfind(|table| table.name == name);
     match exact.or_else(|| tables.iter().rfind(|table| table.name.eq_ignore_ascii_case(name))) {
-        Some(table) if !table.path.is_empty() => Ok(table),
+        Some(table) if table.sql.is_none() => Ok(table),
         Some(_) => Err(not_delta_error(name, path)),
         None => Err(JobError::at(path, format!("table `{name}` not found")).hint("create it, or pass --table NAME=PATH")),
     }

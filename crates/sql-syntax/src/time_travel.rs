@@ -1,4 +1,5 @@
-//! Time travel in SQL: `t VERSION AS OF 3` and `t TIMESTAMP AS OF '2026-05-01'`, in both dialects.
+//! Time travel in SQL: `t VERSION AS OF 3` and `t TIMESTAMP AS OF '2026-05-01'`, in both dialects. The function
+//! `table_changes('t', 3)` is another form of it.
 //!
 //! Tables are opened before a query is planned. Each clause is therefore replaced by the name of a copy of its table, such as
 //! `t@3`, that has `version` or `as_of` set. Like a model call, it is expanded whenever a job is planned, so the stored
@@ -12,6 +13,7 @@ use sheaf_sql_spec::table_copies::{name_copy, qualify_time};
 use sheaf_table_spec::table_version::parse_as_of;
 use sheaf_table_spec::{JobParam, TableSpec};
 
+use crate::parser::macros::CHANGES;
 use crate::references::is_same_name;
 use crate::statement::parse_tree;
 use crate::tree::{NodeKind, SyntaxNode, replace_spans};
@@ -74,11 +76,14 @@ impl ClauseExpander<'_> {
             };
 
             let mut replacement = sql.dialect().quote(&self.add_copy(&sql, name, clause, path)?);
+            let is_call = clause.names[0] == CHANGES;
             if let (None, Some(last_part)) = (table.child(NodeKind::Alias), name.children.last()) {
-                replacement += &format!(" AS {} ", last_part.text(sql.text()));
+                let alias = if is_call { "table_changes" } else { last_part.text(sql.text()) };
+                replacement += &format!(" AS {alias} ");
             }
             // The text after the clause keeps its line number.
-            let span = name.span.start..clause.span.end.max(name.span.start);
+            let start = table.child(NodeKind::NamePart).filter(|_| is_call).unwrap_or(name).span.start;
+            let span = start..clause.span.end.max(start);
             replacement.extend(sql.text()[span.clone()].matches('\n'));
             edits.push((span, replacement));
         }
@@ -88,18 +93,31 @@ impl ClauseExpander<'_> {
     /// Adds the copy of a table that a clause reads, and returns its name.
     fn add_copy(&mut self, sql: &SqlQuery, name: &SyntaxNode, clause: &SyntaxNode, path: &str) -> Result<String, JobError> {
         let index = self.find_table(sql, name, path)?;
-        let mut value = self.read_value(clause, path)?;
         let table = &self.tables[index];
         let mut copy = table.clone().with_version_of(&TableSpec::default());
-        if clause.names[0] == "version" {
-            let invalid = |_| JobError::at(path, format!("`{value}` is not a version")).hint("write VERSION AS OF 3");
-            copy.version = Some(value.parse().map_err(invalid)?);
-        } else {
-            value = qualify_time(&value, clause.names.get(1).map(String::as_str));
-            parse_as_of(&value, path)?;
-            copy.as_of = Some(value.clone());
+        let mut labels = Vec::new();
+        for (position, node) in clause.children.iter().enumerate() {
+            let mut value = self.read_value(node.content(), path)?;
+            let is_version = match clause.names[0].as_str() {
+                CHANGES => value.parse::<i64>().is_ok(),
+                unit => unit == "version",
+            };
+            if !is_version {
+                value = qualify_time(&value, clause.names.get(1).map(String::as_str));
+                parse_as_of(&value, path)?;
+            }
+            if clause.names[0] == CHANGES && position == 0 {
+                copy.changes_from = Some(value.clone());
+                labels.push(CHANGES.to_owned());
+            } else if is_version {
+                let invalid = |_| JobError::at(path, format!("`{value}` is not a version")).hint("write VERSION AS OF 3");
+                copy.version = Some(value.parse().map_err(invalid)?);
+            } else {
+                copy.as_of = Some(value.clone());
+            }
+            labels.push(value);
         }
-        let name = name_copy(&table.name, &value);
+        let name = name_copy(&table.name, &labels.join(" "));
         copy.pinned = table.pinned_copies.get(&name).cloned();
         copy.name.clone_from(&name);
         self.copies.entry(index).or_default().insert(name.clone(), copy);
@@ -119,8 +137,7 @@ impl ClauseExpander<'_> {
         })
     }
 
-    fn read_value(&self, clause: &SyntaxNode, path: &str) -> Result<String, JobError> {
-        let value = clause.children.first().map_or(clause, SyntaxNode::content);
+    fn read_value(&self, value: &SyntaxNode, path: &str) -> Result<String, JobError> {
         match value.kind {
             NodeKind::Parameter => match self.params.get(value.name()) {
                 Some(JobParam::Int(version)) => Ok(version.to_string()),
@@ -128,7 +145,7 @@ impl ClauseExpander<'_> {
                 _ => Err(JobError::at(path, format!("the parameter `{}` must be set to a version or a time", value.name()))),
             },
             NodeKind::Number | NodeKind::String | NodeKind::TypedString => Ok(value.name().to_owned()),
-            _ => Err(JobError::at(path, "AS OF takes a literal or a parameter, and no other expression")
+            _ => Err(JobError::at(path, "AS OF and table_changes take a literal or a parameter, and no other expression")
                 .hint("write VERSION AS OF 3 or TIMESTAMP AS OF '2026-05-01 12:00:00'")),
         }
     }

@@ -75,6 +75,9 @@ pub struct TableSpec {
     /// An ISO date or time. The version that was current then is read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<String>,
+    /// The first version, or an ISO date or time, of the changes that are read in place of a Delta table's rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes_from: Option<String>,
     /// The version that was resolved when the job was accepted. It overrides `version` and `as_of`. A job file cannot set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<TableVersion>,
@@ -99,6 +102,9 @@ pub struct TableSpec {
     /// The files to read, for a query that a table change generates. A job file cannot set them.
     #[serde(skip)]
     pub file_selection: Option<FileSelection>,
+    /// Whether a Delta table with row tracking has the columns of that, for such a query too.
+    #[serde(skip)]
+    pub reads_row_ids: bool,
     /// Version of the rules for reading the files. A job file cannot set it.
     #[serde(default = "ReadRules::first", skip_serializing_if = "ReadRules::is_first")]
     pub rules: ReadRules,
@@ -117,8 +123,8 @@ pub struct TableSpec {
 pub enum FileSelection {
     /// The files that the query's predicates do not exclude, except those at these locations.
     PrunedWithout(BTreeSet<String>),
-    /// The files at these locations.
-    Listed(BTreeSet<String>),
+    /// The files at these locations, in this order.
+    Listed(Vec<String>),
 }
 
 impl TableSpec {
@@ -171,10 +177,24 @@ impl TableSpec {
         }
     }
 
+    /// Returns the version or the time at which the table's changes start, if it reads those.
+    pub fn select_first_change(&self) -> Result<Option<VersionSelector<'static>>, JobError> {
+        let Some(start) = &self.changes_from else { return Ok(None) };
+        Ok(Some(match start.parse() {
+            Ok(version) => VersionSelector::Version(version),
+            Err(_) => VersionSelector::AsOf { millis: parse_as_of(start, &format!("tables.{}.changes_from", self.name))? },
+        }))
+    }
+
+    /// Returns whether the table's rows are those of its latest version.
+    pub fn is_latest(&self) -> bool {
+        self.version.is_none() && self.as_of.is_none() && self.changes_from.is_none()
+    }
+
     /// Returns this table with the catalog name, and the selected and the pinned versions of `other`.
     pub fn with_version_of(self, other: &TableSpec) -> Self {
-        let TableSpec { catalog_name, version, as_of, pinned, pinned_copies, .. } = other.clone();
-        Self { catalog_name, version, as_of, pinned, pinned_copies, ..self }
+        let TableSpec { catalog_name, version, as_of, changes_from, pinned, pinned_copies, .. } = other.clone();
+        Self { catalog_name, version, as_of, changes_from, pinned, pinned_copies, ..self }
     }
 
     /// Returns this table as overridden by `other`.

@@ -52,6 +52,9 @@ pub struct WriteOptions {
     /// Makes the write to a Delta table idempotent across jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transaction: Option<AppTransaction>,
+    /// Whether the rows are those of a `MERGE`, `UPDATE`, `DELETE` or `OPTIMIZE`. It follows from the job.
+    #[serde(skip)]
+    pub is_statement: bool,
 }
 
 /// Delta's `txnAppId` and `txnVersion`. A write commits nothing if the table has this version of the application, or a later one.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NoReturn
@@ -237,12 +236,15 @@ class DeltaOptimizeBuilder:
         return self
 
     def executeCompaction(self) -> Any:
-        where = f" WHERE {' AND '.join(self._conditions)}" if self._conditions else ""
-        return self._table._spark.sql(f"OPTIMIZE {self._table._name}{where}")
+        return self._execute("")
 
     def executeZOrderBy(self, *cols: Any) -> Any:
-        warnings.warn("Sheaf compacts the files without a Z-order, so queries may skip fewer of them", stacklevel=2)
-        return self.executeCompaction()
+        names = cols[0] if len(cols) == 1 and isinstance(cols[0], list | tuple) else cols
+        return self._execute(f" ZORDER BY ({', '.join(names)})")
+
+    def _execute(self, order: str) -> Any:
+        where = f" WHERE {' AND '.join(self._conditions)}" if self._conditions else ""
+        return self._table._spark.sql(f"OPTIMIZE {self._table._name}{where}{order}")
 
 
 class DeltaTableBuilder:

@@ -247,11 +247,21 @@ def _convert_in_utc(frame: Frame, columns: Sequence[Column]) -> Frame:
 
 
 def _select_version(options: Options) -> dict[str, Any]:
-    """Returns the keys of a table for the options of time travel."""
-    version = options.get("versionAsOf")
+    """Returns the keys of a table for the options of time travel and of the change data feed."""
+    if not options.flag("readChangeFeed") and not options.flag("readChangeData"):
+        return _read_version(options, "versionAsOf", "timestampAsOf")
+    start = _read_version(options, "startingVersion", "startingTimestamp")
+    if len(start) != 1:
+        message = "readChangeFeed needs exactly one of the options startingVersion and startingTimestamp"
+        raise AnalysisError(message, "DELTA_NO_START_FOR_CDC_READ")
+    return {"changes_from": str(*start.values())} | _read_version(options, "endingVersion", "endingTimestamp")
+
+
+def _read_version(options: Options, version_option: str, time_option: str) -> dict[str, Any]:
+    version = options.get(version_option)
     if version and not version.isdecimal():
-        raise AnalysisError(f"the option versionAsOf must be a version number, not {version}")
-    time = options.get("timestampAsOf")
+        raise AnalysisError(f"the option {version_option} must be a version number, not {version}")
+    time = options.get(time_option)
     if time and get_settings().zone != "UTC":
         time += f"[{get_settings().zone}]"
     return ({"version": int(version)} if version else {}) | ({"as_of": time} if time else {})
@@ -292,9 +302,13 @@ def _scan_columns(table: Mapping[str, Any], columns: tuple[Column, ...], directo
     if directory:
         items[new_id()] = format_url(directory, FILE_PATH)
         table = {**table, "file_path": FILE_PATH}
-    if table["format"] == "files":
+    if table.get("format") == "files":
         return Frame(scan(table, items), columns, (SortKey(columns[0].sql),))
     types = [column.type for column in columns]
+    if "connection" in table:
+        # A database has no order of its own.
+        keys = (SortKey(column.sql) for column in columns if column.type and "map<" not in column.type.simpleString())
+        return Frame(scan(table, items, types), columns, tuple(keys))
     key = SortKey(new_id(), is_position=True)
     return Frame(scan({**table, "row_position": _POSITION}, items | {key.sql: _POSITION}, types), columns, (key,))
 

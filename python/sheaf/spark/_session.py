@@ -23,7 +23,7 @@ from ._display import Preview
 from ._errors import SparkError, UnsupportedError
 from ._expressions import Translator
 from ._frame import Column, Frame, SortKey
-from ._jdbc import read_jdbc
+from ._jdbc import read_jdbc, write_jdbc
 from ._listing import refresh_files
 from ._options import Options, locate
 from ._reading import read
@@ -168,7 +168,9 @@ class Session(Context):
         form = self._name_format(node.source)
         mode = _MODES.get(node.mode, "error")
         named_path = find_delta_path(node.table.table_name)
-        if node.HasField("table") and not (named_path and form == "delta" and not is_insertion(node)):
+        if form == "jdbc":
+            write_jdbc(self.engine, frame, options, mode)
+        elif node.HasField("table") and not (named_path and form == "delta" and not is_insertion(node)):
             save_table(self, frame, node, mode)
         elif path := named_path or node.path or options.get("path"):
             if write(self.engine, frame, Target(locate(path), form, mode, node.partitioning_columns, options)):

@@ -122,6 +122,7 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.WorkerService/FetchDocument", NodeCertificate),
     ("/sheaf.v1.WorkerService/FetchMessage", NodeCertificate),
     ("/sheaf.v1.WorkerService/FetchChapters", NodeCertificate),
+    ("/sheaf.v1.WorkerService/FetchVendedKeys", NodeCertificate),
     ("/sheaf.v1.WorkerService/PushBlocks", NodeCertificate),
     ("/sheaf.v1.WorkerService/FollowQueries", NodeCertificate),
     ("/sheaf.v1.WorkerService/LeaveQueries", NodeCertificate),

@@ -2,8 +2,8 @@
 //!
 //! The worker opens a stream and announces how many tasks it can run at once (its task slots). The coordinator then
 //! sends tasks, each of which summarizes some input files, and may cancel them. Inspection tasks arrive on the same
-//! stream, but have their own slots, so that a long one does not delay the submission of jobs. Extractions of
-//! database tables mostly wait for their server, and take no slot.
+//! stream, but have their own slots, so that a long one does not delay the submission of jobs. Reads and writes
+//! of database tables mostly wait for their server, and take no slot.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use sheaf_cluster_requests::inspection_task::INSPECTION_TASK_KIND;
-use sheaf_data_formats::database::process::{EXTRACTION_TASK_KIND, run_extraction};
+use sheaf_data_formats::database::process::{EXTRACTION_TASK_KIND, LOAD_TASK_KIND};
+use sheaf_data_formats::database::run_task as run_database_task;
 use sheaf_data_formats::inference::schema_tasks::TASK_PROTOCOL;
 use sheaf_data_formats::task_dispatch::execute_with;
 use sheaf_data_shards::spark_units::RecordCountPass;
@@ -29,7 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 use tracing::{debug, info};
 
-use crate::control_client::CoordinatorClient;
+use crate::control_client::{CoordinatorClient, CoordinatorVendor};
 use crate::resources::WorkerResources;
 
 /// The delay before a failed stream is reopened.
@@ -40,6 +41,7 @@ const MAX_OUTPUT_BYTES: usize = MAX_MESSAGE_BYTES - 4096;
 /// Runs tasks until the future is dropped or the coordinator rejects the stream, for example because it is of another
 /// release.
 pub(super) async fn serve(worker: u64, name: String, mut client: CoordinatorClient, resources: WorkerResources) {
+    resources.execution.stores.set_default_vendor(&(Arc::new(CoordinatorVendor(client.clone())) as _));
     loop {
         match serve_stream(worker, &name, &mut client, &resources).await {
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented | Code::PermissionDenied) => {
@@ -81,11 +83,11 @@ async fn serve_stream(
                 };
                 running_tasks.insert(id, AbortOnDropHandle::new(tokio::spawn(inspection.boxed())));
             }
-            Some(Command::Run(v1::SchemaTask { id, kind, task })) if kind == EXTRACTION_TASK_KIND => {
+            Some(Command::Run(v1::SchemaTask { id, kind, task })) if kind == EXTRACTION_TASK_KIND || kind == LOAD_TASK_KIND => {
                 let stores = resources.execution.stores.clone();
                 let send = send.clone();
                 let extraction = async move {
-                    send(Report::Finished(match run_extraction(&stores, &task).await {
+                    send(Report::Finished(match run_database_task(&stores, &kind, &task).await {
                         Ok(output) => v1::SchemaTaskResult { id, output, ..Default::default() },
                         Err(error) => v1::SchemaTaskResult { id, error: Some(error.to_string()), ..Default::default() },
                     }));

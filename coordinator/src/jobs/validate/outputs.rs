@@ -11,6 +11,7 @@ use sheaf_data_features::encoding::list_prediction_fields;
 use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_features::plan::write_scope::WritingJob;
 use sheaf_data_formats::text::text_output::check_line_column;
+use sheaf_data_output::OutputTarget;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::{Job, PredictSection, PredictionDetails};
 use sheaf_learn::model::conformal::BOUND_COLUMNS;
@@ -28,7 +29,10 @@ pub async fn check(
     let job = plan.existing_model.as_ref().map_or(job, |existing| &existing.job);
     let stores = &sources.execution.stores;
     let writer = WritingJob { job, stores, now_ns };
-    let output_target = |section: &str| Some(writer.add_scope(section_target(job, section)?, None));
+    let output_target = |section: &str| {
+        let target = OutputTarget { workers: sources.execution.inference().workers.cloned(), ..section_target(job, section)? };
+        Some(writer.add_scope(target, None))
+    };
     // Each entry is `(job-file path, target, (known columns, whether that list is complete))`.
     let mut outputs = Vec::new();
     if let Some(target) = output_target("prepared") {
@@ -40,7 +44,8 @@ pub async fn check(
         outputs.push(("write.features", target, (Arc::new(Schema::new(passthrough_fields)), false)));
     }
     if let (Some(section), Some(input_schema), Some(target)) = (&job.predict, &plan.scored_schema, output_target("predict")) {
-        let checks_columns = !target.partition_by.is_empty() || target.is_delta_table(stores).await?;
+        let checks_columns =
+            !target.partition_by.is_empty() || target.find_connection_table().is_some() || target.is_delta_table(stores).await?;
         let columns = match plan.existing_model.as_ref().filter(|_| checks_columns) {
             Some(existing) => (columns_of_existing_model(sources, existing, section, input_schema, now_ns).await?, true),
             None => columns_before_training(job, section, input_schema),
@@ -58,7 +63,11 @@ pub async fn check(
     }
     for (path, target, (columns, is_complete)) in outputs {
         // A directory has no versions, so the phases after the commit would find other files.
-        if !job.only_writes() && !writer.list_tables_at(&target.location).is_empty() && !target.is_delta_table(stores).await? {
+        if !job.only_writes()
+            && target.find_connection_table().is_none()
+            && !writer.list_tables_at(&target.location).is_empty()
+            && !target.is_delta_table(stores).await?
+        {
             let error = JobError::at(path, format!("the job also reads {}, which is not a Delta table", target.location));
             errors.push(error.hint("write to another directory, or in a job that has only `prepare` and `write.prepared`"));
         }

@@ -4,18 +4,22 @@ use std::collections::{BTreeMap, HashSet};
 
 use sheaf_data_formats::lake::delta::local_times;
 use sheaf_data_formats::lake::delta::maintenance::read_properties;
-use sheaf_data_formats::lake::delta::properties::normalize;
-use sheaf_data_formats::lake::delta::write::is_table;
+use sheaf_data_formats::lake::delta::properties::{normalize, select_inheritable};
+use sheaf_data_formats::lake::delta::write::{is_table, read_layout};
+use sheaf_data_formats::lake::iceberg::write::WritableTable;
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind, JobError};
-use sheaf_job_spec::Job;
+use sheaf_job_spec::{Job, WriteSpec};
+use sheaf_sql_functions::values::types::canonical_type;
 use sheaf_sql_planner::number_literals::check_literals;
+use sheaf_sql_planner::store_assignment::spark_type_sql;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_syntax::statement::catalog::{CreateTarget, ExistingObjectRule, ObjectKind, TableDeclaration};
+use sheaf_sql_syntax::statement::catalog::{ColumnDeclaration, CreateTarget, ExistingObjectRule, ObjectKind, TableDeclaration};
 use sheaf_sql_syntax::tree::SqlFragment;
-use sheaf_table_spec::{SchemaMode, SqlDialect, TableFormat, TableSpec, WriteMode};
+use sheaf_table_spec::{CONNECTION_SCHEME, SchemaMode, SqlDialect, TableFormat, TableSpec, WriteMode};
 
+use super::insertion::find_target;
 use super::runner::{StatementOutcome, StatementRunner};
 use crate::catalog::columns::{check_same_columns, find_column, list_columns, list_narrow_columns, select_no_rows};
 use crate::catalog::is_declared;
@@ -37,17 +41,22 @@ pub(super) async fn create_database(
     runner.change(&format!("CREATE DATABASE {name}"), &|state, _| state.create_database(&name, comment, creation.if_exists)).await
 }
 
+/// Returns the connection to which a name belongs, and the rest of the name.
+fn find_connection<'n>(runner: &StatementRunner<'_>, name: &'n str) -> Option<(&'n str, &'n str)> {
+    let is_connection =
+        |first: &str| runner.state.check_database(first).is_err() && runner.context.execution.stores.connection(first).is_ok();
+    name.split_once('.').filter(|(first, _)| is_connection(first))
+}
+
 /// Qualifies a name, unless the session's queries would read something else by it.
 pub(super) fn qualify_unhidden(runner: &StatementRunner<'_>, name: &str) -> Result<String, JobError> {
     if is_declared(&runner.request.job.tables, name, runner.dialect) {
         let hint = "to name one of the catalog, add its database, or remove the other";
         return Err(statement_error(format!("`{name}` is a table of --table or a temporary view"), hint));
     }
-    if let Some((first, _)) = name.split_once('.')
-        && runner.state.check_database(first).is_err()
-        && runner.context.execution.stores.connection(first).is_ok()
-    {
-        let message = format!("`{name}` belongs to the connection `{first}`, which can only be read");
+    if let Some((connection, _)) = find_connection(runner, name) {
+        let message =
+            format!("`{name}` belongs to the connection `{connection}`, whose tables can only be read, created and written");
         return Err(statement_error(message, "use that system's own client"));
     }
     Ok(runner.qualify(name))
@@ -97,11 +106,17 @@ pub(super) async fn create_table(
     creation: &CreateTarget,
     declared: &TableDeclaration,
 ) -> StatementResult {
+    let declared = &Box::pin(copy_definition(runner, declared)).await?;
     if let Some((format, path)) = creation.name.split_once('.')
         && format.eq_ignore_ascii_case("delta")
         && (path.contains('/') || runner.state.check_database("delta").is_err())
     {
         return Box::pin(create_unnamed_table(runner, path, creation.if_exists, declared)).await;
+    }
+    if let Some((connection, name)) = find_connection(runner, &creation.name)
+        && runner.context.execution.stores.connection(connection)?.is_catalog()
+    {
+        return Box::pin(create_iceberg_table(runner, (connection, name), creation.if_exists, declared)).await;
     }
     let name = qualify_unhidden(runner, &creation.name)?;
     let description = format!("CREATE TABLE {name}");
@@ -163,6 +178,35 @@ pub(super) async fn create_table(
     outcome
 }
 
+/// Completes a declaration with that of the table after `LIKE`, if it has one. Its own clauses take precedence.
+async fn copy_definition(runner: &StatementRunner<'_>, declared: &TableDeclaration) -> Result<TableDeclaration, ExecutionError> {
+    let mut declared = declared.clone();
+    let Some(name) = declared.like.clone() else { return Ok(declared) };
+    let (_, source) = Box::pin(find_target(runner, &name)).await?;
+    let is_delta = source.format == TableFormat::Delta && declared.format.is_none_or(|format| format == TableFormat::Delta);
+    declared.format = declared.format.or(check_writable(source.format).is_ok().then_some(source.format));
+    if declared.partition_by.is_empty() {
+        declared.partition_by.clone_from(&source.partition_by);
+    }
+
+    let mut required = Vec::new();
+    if is_delta {
+        let stores = &runner.context.execution.stores;
+        let location = runner.warehouse.locate(&source);
+        required = read_layout(stores, &location).await?.map(|layout| layout.list_required_columns()).unwrap_or_default();
+        declared.inherited_properties = select_inheritable(read_properties(stores, &location).await?);
+    }
+    for field in runner.describe(&runner.select_all(&name)).await?.fields() {
+        declared.columns.push(ColumnDeclaration {
+            name: field.name().clone(),
+            type_sql: spark_type_sql(&canonical_type(field.data_type())),
+            is_required: required.contains(field.name()),
+            comment: source.comments.get(field.name()).cloned(),
+        });
+    }
+    Ok(declared)
+}
+
 /// Runs ``CREATE TABLE delta.`path` ``, which adds nothing to the catalog.
 async fn create_unnamed_table(
     runner: &StatementRunner<'_>,
@@ -193,6 +237,44 @@ async fn create_unnamed_table(
     runner.submit(job, Some(TableOutput { description: format!("CREATE TABLE at {location}"), location, entry: None })).await
 }
 
+/// Creates a table in the Iceberg catalog of a connection.
+async fn create_iceberg_table(
+    runner: &StatementRunner<'_>,
+    (connection, name): (&str, &str),
+    if_exists: ExistingObjectRule,
+    declared: &TableDeclaration,
+) -> StatementResult {
+    let has_other_format = declared.like.is_none() && declared.format.is_some_and(|format| format != TableFormat::Iceberg);
+    if declared.location.is_some() || has_other_format || if_exists == ExistingObjectRule::Replace {
+        let message = format!("the catalog `{connection}` chooses the location of its Iceberg tables, and none can be redefined");
+        return Err(statement_error(message, "remove LOCATION, USING and OR REPLACE; INSERT OVERWRITE replaces the rows").into());
+    }
+    if if_exists == ExistingObjectRule::Keep
+        && WritableTable::load(&runner.context.execution.stores, connection, name).await?.is_some()
+    {
+        return Ok(StatementOutcome::Done(Vec::new()));
+    }
+
+    // The writer checks the partitions, which may be transforms, and the catalog checks the properties.
+    let plain = TableDeclaration { partition_by: Vec::new(), properties: BTreeMap::new(), ..declared.clone() };
+    let mut job = build_creation_job(runner, &plain, &Box::pin(plan_table(runner, &plain, TableFormat::Delta)).await?, false)?;
+    let location = format!("{CONNECTION_SCHEME}{connection}/{name}");
+    job.write = WriteSpec {
+        prepared: Some(location.clone()),
+        format: None,
+        mode: WriteMode::Append,
+        partition_by: declared.partition_by.clone(),
+        ..job.write
+    };
+    job.write.options.creates_table = true;
+    job.write.options.user_metadata = None;
+    job.write.options.properties =
+        declared.properties.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect();
+    runner
+        .submit(job, Some(TableOutput { description: format!("CREATE TABLE {connection}.{name}"), location, entry: None }))
+        .await
+}
+
 /// Returns the declared table, without a location.
 async fn plan_table(
     runner: &StatementRunner<'_>,
@@ -204,17 +286,19 @@ async fn plan_table(
     table.comments = comments.filter_map(|(name, text)| Some((name.to_owned(), text.clone()?))).collect::<BTreeMap<_, _>>();
     table.partition_by.clone_from(&declared.partition_by);
     table.set_overwrite_mode(declared.overwrite_mode.as_deref())?;
+    // Only Spark's dialect can spell every type that another table may have.
+    let dialect = if declared.like.is_some() { SqlDialect::Spark } else { runner.dialect };
     let items: Vec<String> = declared
         .columns
         .iter()
-        .map(|column| format!("CAST(NULL AS {}) AS {}", column.type_sql, runner.dialect.quote(&column.name)))
+        .map(|column| format!("CAST(NULL AS {}) AS {}", column.type_sql, dialect.quote(&column.name)))
         .collect();
     let query = match &declared.query {
         Some(query) => {
             check_literals(&query.tree, runner.dialect, /* has_decimal_column */ true, JOB_PATH)?;
             query.sql.clone().with_exact_decimals()
         }
-        None if !items.is_empty() => SqlQuery::new(runner.dialect, format!("SELECT {}", items.join(", "))),
+        None if !items.is_empty() => SqlQuery::new(dialect, format!("SELECT {}", items.join(", "))),
         None if declared.location.is_some() => return Ok(table),
         None => return Err(statement_error("the table has no columns", "list them, or add AS SELECT or LOCATION").into()),
     };
@@ -243,7 +327,7 @@ async fn plan_table(
     Ok(table)
 }
 
-fn reject_duplicates<'n>(mut names: impl Iterator<Item = &'n String>) -> Result<(), JobError> {
+pub(super) fn reject_duplicates<'n>(mut names: impl Iterator<Item = &'n String>) -> Result<(), JobError> {
     let mut seen = HashSet::new();
     match names.find(|name| !seen.insert(name.to_lowercase())) {
         Some(name) => Err(statement_error(format!("[COLUMN_ALREADY_EXISTS] the table has two columns `{name}`"), "rename one")),
@@ -325,8 +409,8 @@ fn build_creation_job(
         job.write.options.keeps_local_times = true;
         job.write.options.schema_mode = is_in_place.then_some(SchemaMode::Overwrite);
         runner.settings.label_commit(&mut job.write.options);
-        job.write.options.properties =
-            normalize(&declared.properties)?.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+        let properties = normalize(&declared.properties)?.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        job.write.options.properties = declared.inherited_properties.clone().into_iter().chain(properties).collect();
         job.write.options.not_null =
             declared.columns.iter().filter(|column| column.is_required).map(|column| column.name.clone()).collect();
     } else {

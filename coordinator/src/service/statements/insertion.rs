@@ -1,19 +1,20 @@
 //! `INSERT` and `TRUNCATE`: matches the columns of the rows with those of the table, and builds the job that writes them.
 
 use arrow_schema::{DataType, Schema};
+use sheaf_data_formats::lake::iceberg::list_partition_columns;
 use sheaf_data_formats::types::{ColumnSpec, prepared_type};
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::catalog::TABLE_SCHEME;
 use sheaf_sql_planner::frontend::spark::describe_type;
 use sheaf_sql_planner::number_literals::{check_literals, has_decimal};
-use sheaf_sql_planner::store_assignment::{assign_sql, can_assign, cast_sql};
+use sheaf_sql_planner::store_assignment::{assign_sql, can_assign, can_assign_to_delta, cast_sql};
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_syntax::SqlStatement;
 use sheaf_sql_syntax::references::{find_references, is_same_name};
 use sheaf_sql_syntax::statement::catalog::InsertStatement;
 use sheaf_sql_syntax::tree::{SqlFragment, replace_spans};
-use sheaf_table_spec::{SchemaMode, SqlDialect, TableSpec, WriteMode};
+use sheaf_table_spec::{CONNECTION_SCHEME, SchemaMode, SqlDialect, TableFormat, TableSpec, WriteMode};
 
 use super::inserted_rows::{convert_values, name_repeated_items};
 use super::runner::{StatementOutcome, StatementRunner};
@@ -36,8 +37,10 @@ pub(super) async fn insert(
     // Conversions fail even with ANSI mode off.
     let strict = session.with_ansi();
     let (location, table) = Box::pin(find_target(runner, &insertion.table)).await?;
-    check_writable(table.format)?;
-    let evolves_schema = insertion.evolves_schema || (runner.settings.schema_evolution && table.has_log());
+    if !location.starts_with(CONNECTION_SCHEME) {
+        check_writable(table.format)?;
+    }
+    let evolves_schema = insertion.evolves_schema || (runner.settings.schema_evolution && table.format == TableFormat::Delta);
     let insertion = &InsertStatement { evolves_schema, ..insertion.clone() };
     let constants = find_constants(&table, insertion, dialect)?;
     let mut job = match &insertion.query {
@@ -73,7 +76,7 @@ pub(super) async fn insert(
     job.write.partition_by.clone_from(&table.partition_by);
     job.write.options.file_types = list_file_types(&table);
     job.write.options.schema_mode = insertion.evolves_schema.then_some(SchemaMode::Merge);
-    if table.has_log() {
+    if table.format == TableFormat::Delta {
         runner.settings.label_commit(&mut job.write.options);
     }
     let prefers_dynamic = table.dynamic_overwrite.unwrap_or(runner.settings.dynamic_overwrite);
@@ -101,7 +104,7 @@ pub(super) async fn find_target(runner: &StatementRunner<'_>, name: &str) -> Res
     let execution = &runner.context.execution;
     let find_spec = |tables: &[TableSpec]| tables.iter().find(|table| is_same_name(runner.dialect, &table.name, name)).cloned();
     let read_only =
-        || statement_error(format!("cannot write to `{name}`"), "name a table, and not a view, a connection or an old version");
+        || statement_error(format!("cannot write to `{name}`"), "name a table, and not a view, a query or an old version");
     let mut spec = find_spec(&runner.request.job.tables);
     if spec.is_none() && !runner.state.objects.contains_key(&runner.qualify(name)) {
         let mut job = runner.build_job(&runner.select_all(name));
@@ -109,7 +112,16 @@ pub(super) async fn find_target(runner: &StatementRunner<'_>, name: &str) -> Res
         spec = find_spec(&job.tables);
     }
     let spec = spec.unwrap_or_else(|| TableSpec::from_path(name, format!("{TABLE_SCHEME}{name}")));
-    if spec.path.is_empty() || spec.version.is_some() || spec.as_of.is_some() {
+    if let (Some(connection), Some(own_name), true) = (&spec.connection, &spec.table, spec.is_latest()) {
+        // As for an Iceberg table, the writer of a database fills in the omitted columns.
+        let mut table = CatalogTable::new(TableFormat::Iceberg, String::new(), TableOwnership::External);
+        table.columns = list_columns(&*runner.describe(&runner.select_all(name)).await?, &[]);
+        if execution.stores.connection(connection)?.is_catalog() {
+            table.partition_by = list_partition_columns(&execution.stores, &spec, JOB_PATH).await?;
+        }
+        return Ok((format!("{CONNECTION_SCHEME}{connection}/{own_name}"), table));
+    }
+    if spec.path.is_empty() || !spec.is_latest() {
         return Err(read_only().into());
     }
 
@@ -217,6 +229,7 @@ fn convert_columns(
     rows: &Schema,
     dialect: SqlDialect,
 ) -> Result<Vec<String>, JobError> {
+    let accepts = if table.format == TableFormat::Delta { can_assign_to_delta } else { can_assign };
     let mut columns = table.columns.clone();
     let mut values: Vec<Option<String>> = vec![None; columns.len()];
     constants.iter().for_each(|(index, value)| values[*index] = Some(value.clone()));
@@ -249,7 +262,7 @@ fn convert_columns(
             {
                 value
             }
-            from if can_assign(from, &to, dialect) => assign_sql(&value, from, &to, dialect),
+            from if accepts(from, &to, dialect) => assign_sql(&value, from, &to, dialect),
             from => {
                 let [from, to] = [from, &to].map(|data_type| describe_type(data_type, dialect));
                 let message =

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use sheaf_cluster_requests::job_request::JobRequest;
+use sheaf_data_formats::lake::delta::alteration::{TableAlteration, alter_table};
 use sheaf_data_formats::lake::delta::commit::DeltaWriteOptions;
 use sheaf_data_formats::lake::delta::maintenance::{change_properties, restore, vacuum_table};
 use sheaf_data_formats::lake::delta::properties::KEEP_MODEL_VERSIONS;
@@ -15,6 +16,7 @@ use sheaf_sql_syntax::statement::catalog::TableMaintenance;
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::table_version::{VersionSelector, parse_as_of};
 
+use super::alteration::change_columns;
 use super::definition::change_overwrite_mode;
 use super::insertion::find_target;
 use super::runner::{StatementOutcome, StatementRequest, StatementRunner};
@@ -89,7 +91,7 @@ pub(super) async fn maintain(
     tenancy::check_job_outputs(runner.context, &JobRequest::Run { job })?;
 
     let verb = match change {
-        TableMaintenance::Properties(_) => "ALTER",
+        TableMaintenance::Properties(_) | TableMaintenance::Columns(_) | TableMaintenance::DropConstraint(..) => "ALTER",
         TableMaintenance::RestoreVersion(_) | TableMaintenance::RestoreTime(_) => "RESTORE",
         TableMaintenance::Vacuum(_) => "VACUUM",
     };
@@ -101,6 +103,11 @@ pub(super) async fn maintain(
     commit.options.user_metadata = runner.settings.delta.as_ref().and_then(|delta| delta.user_metadata.clone());
     match change {
         TableMaintenance::Properties(changes) => Box::pin(change_properties(stores, &location, commit, changes)).await?,
+        TableMaintenance::Columns(change) => return Box::pin(change_columns(runner, name, &location, commit, change)).await,
+        TableMaintenance::DropConstraint(name, may_be_absent) => {
+            let alteration = TableAlteration::DropConstraint(name.clone(), *may_be_absent);
+            Box::pin(alter_table(stores, &location, commit, alteration)).await?;
+        }
         TableMaintenance::RestoreVersion(version) => {
             Box::pin(restore(stores, &location, commit, VersionSelector::Version(*version))).await?
         }

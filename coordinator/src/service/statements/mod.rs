@@ -3,6 +3,7 @@
 //! A statement that writes files becomes a job, which the client follows. The others need no worker. The request's idempotency key
 //! is that of the job, or of the change to the catalog, so a client repeats a request whose reply it has lost.
 
+mod alteration;
 mod definition;
 mod grants;
 mod inserted_rows;
@@ -71,6 +72,7 @@ pub async fn run_statement(
         CatalogStatement::Insert(insertion) => Box::pin(insertion::insert(runner, insertion)).await,
         CatalogStatement::Change(_) => runner.submit(request.job.clone(), None).await,
         CatalogStatement::Maintain(name, change) => Box::pin(maintenance::maintain(runner, name, change)).await,
+        CatalogStatement::RenameTable(name, new_name) => Box::pin(alteration::rename_table(runner, name, new_name)).await,
         CatalogStatement::Show(listing) => Box::pin(listing::show(runner, listing)).await,
     }
 }

@@ -92,6 +92,7 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/sheaf.v1.WorkerService/FetchMessage", MethodAccess::Roles(&[Worker])),
     // This method fetches broadcast variables. Its name is kept for wire compatibility.
     ("/sheaf.v1.WorkerService/FetchChapters", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/FetchVendedKeys", MethodAccess::Roles(&[Worker])),
     // This method sends a worker's partial results to the coordinator.
     ("/sheaf.v1.WorkerService/PushBlocks", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FollowQueries", MethodAccess::Roles(&[Worker])),

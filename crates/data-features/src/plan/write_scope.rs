@@ -11,8 +11,8 @@ use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job_spec::Job;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::scoring::JobQuery;
-use sheaf_sql_planner::frontend::to_sql_views;
-use sheaf_sql_planner::open_table::partition_filter::{PartitionSelection, SqlPartitionFilter};
+use sheaf_sql_planner::open_table::partition_filter::SqlPartitionFilter;
+use sheaf_sql_planner::open_table::read_filter::SqlReadFilter;
 use sheaf_sql_spec::{PREPARED, SqlQuery};
 use sheaf_table_spec::{TableFormat, TableSpec, WriteMode};
 
@@ -40,18 +40,32 @@ impl<'a> WritingJob<'a> {
     /// Gives an output a scope, and creates the filters of that.
     pub fn attach_scope(self, target: OutputTarget, mut scope: WriteScope) -> OutputTarget {
         let condition = target.options.replace_where.as_deref().map(SqlQuery::decode);
-        scope.replace_where = condition.map(|sql| self.create_filter(PREPARED, PartitionSelection::Satisfying(sql)));
-        if let Some(TableRead { query: Some(query), partitions, .. }) = &mut scope.read {
-            let selection = PartitionSelection::ReadBy(SqlQuery::decode(&query.sql), to_sql_views(&query.views));
-            *partitions = Some(self.create_filter(&query.table, selection));
+        scope.replace_where = condition.map(|sql| self.create_filter(PREPARED, sql));
+        if let Some(TableRead { query: Some(query), filter, .. }) = &mut scope.read {
+            let Self { job, stores, now_ns } = self;
+            *filter = Some(Arc::new(SqlReadFilter {
+                stores: stores.clone(),
+                params: job.params.clone(),
+                now_ns,
+                query: *query.clone(),
+            }));
         }
         // The rows of a table that is removed meanwhile must not be committed as plain files.
-        let format = if scope.read.is_some() { Some(TableFormat::Delta) } else { target.format };
+        let format = if scope.read.is_some() && target.find_connection_table().is_none() {
+            Some(TableFormat::Delta)
+        } else {
+            target.format
+        };
         OutputTarget { scope, format, ..target }
     }
 
     /// Returns the job's tables that are at a location.
     pub fn list_tables_at(self, location: &str) -> Vec<&'a TableSpec> {
+        let named = TableSpec::from_path("", location);
+        if named.connection.is_some() {
+            let tables = self.job.tables.iter();
+            return tables.filter(|table| table.connection == named.connection && table.table == named.table).collect();
+        }
         // Validation reports the locations that cannot be resolved.
         let resolve = |location: &str| self.stores.canonical(location.trim_end_matches('/')).ok();
         let Some(location) = resolve(location) else { return Vec::new() };
@@ -62,27 +76,35 @@ impl<'a> WritingJob<'a> {
             .collect()
     }
 
-    /// Returns the part of a Delta table that the job reads as `tables`. No writer can change what time travel reads.
+    /// Returns the part of a Delta or Iceberg table that the job reads as `tables`. No writer can change what time travel reads.
     pub(crate) fn describe_read(self, mut tables: Vec<&TableSpec>) -> Option<TableRead> {
         tables.retain(|table| table.version.is_none() && table.as_of.is_none());
+        // The predicates on a change data feed do not apply to the table's files.
+        let is_filtered = tables.len() == 1 && tables[0].is_latest();
         let oldest = tables.iter().filter_map(|table| table.pinned.as_ref()).min_by_key(|pinned| pinned.version)?;
         // Scoring may drop the query's filters.
-        let query = JobQuery::new(self.job.sql()).ok().filter(|_| tables.len() == 1 && self.job.scoring.is_none());
+        let query = JobQuery::new(self.job.sql()).ok().filter(|_| is_filtered && self.job.scoring.is_none());
         let query = query.map(|JobQuery { sql, views, .. }| {
             let views = views.into_iter().map(StoredView::from).collect();
             Box::new(ReadingQuery { table: tables[0].name.clone(), sql: sql.encode(), views })
         });
-        Some(TableRead { table_id: oldest.table_id.clone(), version: oldest.version?.unsigned_abs(), query, partitions: None })
+        Some(TableRead {
+            table_id: oldest.table_id.clone(),
+            version: oldest.version.unwrap_or(0).unsigned_abs(),
+            query,
+            filter: None,
+            keys: Vec::new(),
+        })
     }
 
-    pub(crate) fn create_filter(self, table: &str, selection: PartitionSelection) -> Arc<dyn PartitionFilter> {
+    pub(crate) fn create_filter(self, table: &str, condition: SqlQuery) -> Arc<dyn PartitionFilter> {
         let Self { job, stores, now_ns } = self;
         Arc::new(SqlPartitionFilter {
             stores: stores.clone(),
             params: job.params.clone(),
             now_ns,
             table: table.to_owned(),
-            selection,
+            condition,
         })
     }
 }
@@ -95,7 +117,7 @@ pub async fn record_read_files(
     target: &mut OutputTarget,
 ) -> Result<(), ExecutionError> {
     let stores = &execution.stores;
-    if target.mode == WriteMode::Append {
+    if target.mode == WriteMode::Append || target.find_connection_table().is_some() {
         return Ok(());
     }
     let location = stores.canonical(&target.location)?;

@@ -7,7 +7,7 @@ use sheaf_data_formats::types;
 use sheaf_errors::JobError;
 use sheaf_errors::suggest::{closest_name, suggest_name};
 use sheaf_sql_planner::number_literals::{check_literals, has_decimal, type_literal};
-use sheaf_sql_planner::store_assignment::{assign_sql, can_assign, cast_sql};
+use sheaf_sql_planner::store_assignment::{assign_sql, can_assign_to_delta, cast_sql};
 use sheaf_sql_spec::spark_settings::SessionHints;
 use sheaf_sql_syntax::spark::is_listed;
 use sheaf_sql_syntax::statement::table_change::{ChangeAction, ChangeClause};
@@ -54,7 +54,7 @@ impl ColumnAssignment {
         let lacks_zone = to.is_nested() && session.settings().local_zone().is_some();
         let is_instant = |side: &DataType| matches!(side, DataType::Timestamp(_, Some(_)));
         let accepts_leaf = |from: &DataType, to: &DataType| {
-            can_assign(from, to, dialect) && (!lacks_zone || from.is_null() || is_instant(from) == is_instant(to))
+            can_assign_to_delta(from, to, dialect) && (!lacks_zone || from.is_null() || is_instant(from) == is_instant(to))
         };
         if !can_assign_by_name(from, &to, &accepts_leaf, evolves_schema) {
             let [from, to] = [from, &to].map(types::name);
@@ -72,7 +72,7 @@ impl ColumnAssignment {
     }
 }
 
-/// Like [`can_assign`], but matches struct fields by name.
+/// Like [`can_assign_to_delta`], but matches struct fields by name.
 fn can_assign_by_name(
     from: &DataType,
     to: &DataType,

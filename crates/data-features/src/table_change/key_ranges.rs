@@ -1,24 +1,18 @@
-//! Dynamic file pruning: a `MERGE` skips the files whose statistics exclude all keys of its source.
+//! Dynamic file pruning: a `MERGE` skips the files whose statistics exclude all keys of its source, and ignores them when
+//! other writers add or remove them.
 //!
 //! Workers sort the keys into a bounded number of ranges, so a small source also skips the files between its keys. Only
 //! the bounds of the ranges reach the coordinator.
 
-use std::collections::BTreeSet;
-
-use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Fields};
-use arrow::row::{RowConverter, SortField};
-use datafusion::common::{Column, DataFusionError, ScalarValue};
-use sheaf_data_formats::columns::batches::cast_strict;
-use sheaf_data_formats::lake::snapshot::TableSnapshot;
+use sheaf_data_formats::lake::key_ranges::KeyRanges;
 use sheaf_data_formats::types;
 
 use super::assignments::find_field;
 use super::queries::{GeneratedQuery, ResolvedChange};
 
 const KEYS_VIEW: &str = "statement__keys";
-/// The number of files from which skipping some may save more than another query costs.
-pub(super) const MIN_FILES: usize = 8;
 const MAX_RANGES: usize = 4096;
 /// The size of a source's files above which it is not sorted, and has one range.
 const MAX_SORTED_BYTES: u64 = 64 << 20;
@@ -70,47 +64,8 @@ pub(super) fn select_ranges(change: &ResolvedChange, keys: &[JoinKey], source_by
     Some(GeneratedQuery { tables: vec![view], sql: format!("SELECT {} FROM {from}", bounds.join(", ")) })
 }
 
-/// Returns the locations of the files in which some key is outside all `ranges`.
-pub(super) fn exclude_files(
-    snapshot: &TableSnapshot,
-    keys: &[JoinKey],
-    ranges: &RecordBatch,
-) -> Result<BTreeSet<String>, DataFusionError> {
-    let mut excluded = BTreeSet::new();
-    for (key, ranges) in keys.iter().zip(ranges.columns().chunks(2)) {
-        let Some(bounds) = find_bounds(snapshot, &key.column) else { continue };
-        let converter = RowConverter::new(vec![SortField::new(key.data_type.clone())])?;
-        let convert = |values: &ArrayRef| converter.convert_columns(&[cast_strict(values, &key.data_type)?]);
-        let starts = convert(&ranges[0])?;
-        let ends = convert(&ranges[1])?;
-        let minimums = convert(&bounds[0])?;
-        let maximums = convert(&bounds[1])?;
-
-        // The ranges of a later key may overlap, so each gets the largest end so far. Null sorts before all values.
-        let mut sorted: Vec<_> = starts.iter().zip(ends.iter()).collect();
-        sorted.sort();
-        for index in 1..sorted.len() {
-            sorted[index].1 = sorted[index].1.max(sorted[index - 1].1);
-        }
-        for (index, file) in snapshot.files.iter().enumerate() {
-            let begun = &sorted[..sorted.partition_point(|(start, _)| *start <= maximums.row(index))];
-            if bounds.iter().all(|bound| bound.is_valid(index)) && begun.last().is_none_or(|(_, end)| *end < minimums.row(index))
-            {
-                excluded.insert(file.location.clone());
-            }
-        }
-    }
-    Ok(excluded)
-}
-
-/// Returns the minimum and the maximum of a column in each file, with null where they are unknown.
-fn find_bounds(snapshot: &TableSnapshot, name: &str) -> Option<[ArrayRef; 2]> {
-    let partitions: Option<Vec<_>> = snapshot.files.iter().map(|file| file.partition_values.get(name).cloned()).collect();
-    if let Some(values) = partitions {
-        let values = ScalarValue::iter_to_array(values).ok()?;
-        return Some([values.clone(), values]);
-    }
-    let statistics = snapshot.statistics.as_ref()?;
-    let column = Column::new_unqualified(name);
-    Some([statistics.min_values(&column)?, statistics.max_values(&column)?])
+/// Reads the result of [`select_ranges`].
+pub(super) fn read_ranges(keys: &[JoinKey], ranges: &RecordBatch) -> Vec<KeyRanges> {
+    let bounds = keys.iter().zip(ranges.columns().chunks(2));
+    bounds.filter_map(|(key, bounds)| KeyRanges::new(&key.column, &key.data_type, &bounds[0], &bounds[1])).collect()
 }

@@ -1,16 +1,19 @@
-//! Copy-on-write planning of `MERGE`, `UPDATE`, `DELETE` and `OPTIMIZE`: turns a statement into jobs with ordinary queries.
+//! Planning of `MERGE`, `UPDATE`, `DELETE` and `OPTIMIZE`: turns a statement into jobs with ordinary queries.
 //!
 //! 1. A source that is expensive, or that calls Python or a model, is materialized.
 //! 2. The ranges of the source's keys exclude files of the target.
 //! 3. One query finds the files with a changed row. It reads only the columns of the conditions, and returns a row per file.
-//! 4. Another reads only those files, and returns the rows that replace them, together with the inserted ones.
+//! 4. Another reads only those files, and returns the rows that replace them, together with the inserted ones and those of the
+//!    change data feed. With deletion vectors, the files stay, and it returns no unchanged row.
 //!
 //! Both queries read the pinned version of the table. A statement is validated by planning the second over no files.
+//! `ADD CONSTRAINT` searches like a `DELETE` of the rows that violate it.
 
 mod assignments;
 mod key_ranges;
 mod queries;
 mod replace_where;
+mod z_order;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,8 +24,12 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, Int64Type, Schema};
 use datafusion::logical_expr::LogicalPlan;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
-use sheaf_data_formats::lake::delta::{DeltaLayout, read_snapshot, write};
-use sheaf_data_formats::lake::snapshot::TableSnapshot;
+use sheaf_data_formats::lake::delta::compaction::plan_compaction;
+use sheaf_data_formats::lake::delta::constraints::{CONSTRAINT_PREFIX, TableConstraints};
+use sheaf_data_formats::lake::delta::deletion_vectors::write_vectors;
+use sheaf_data_formats::lake::delta::features::{ChangeFeatures, identity_column_error};
+use sheaf_data_formats::lake::delta::{read_snapshot, write};
+use sheaf_data_formats::lake::key_ranges::{KeyRanges, exclude_files};
 use sheaf_data_formats::lake::write_scope::{FileRewrite, WriteScope};
 use sheaf_data_formats::table::row_position::first_position;
 use sheaf_data_formats::types;
@@ -33,21 +40,21 @@ use sheaf_data_shards::query::planned_query::AdhocQueryPlan;
 use sheaf_data_storage::error::DataError;
 use sheaf_errors::JobError;
 use sheaf_job_spec::Job;
+use sheaf_sql_planner::constraints::SqlConstraintEvaluator;
 use sheaf_sql_planner::execution_context::ExecutionContext;
 use sheaf_sql_planner::frontend::select_all_sql;
 use sheaf_sql_planner::open_table::count_rows;
-use sheaf_sql_planner::open_table::partition_filter::PartitionSelection;
 use sheaf_sql_spec::SqlQuery;
-use sheaf_sql_spec::table_change::{ChangeOperation, find_table, not_delta_error};
+use sheaf_sql_spec::table_change::{ChangeCounts, ChangeOperation, find_table, not_delta_error};
 use sheaf_sql_syntax::SqlStatement;
 use sheaf_sql_syntax::references::{find_references, list_references};
 use sheaf_sql_syntax::statement::table_change::TableChange;
-use sheaf_table_spec::{FileSelection, TableSpec};
+use sheaf_table_spec::{FileSelection, SqlDialect, TableSpec, quote_identifier};
 
-use self::assignments::{ClauseResolver, add_fields};
+use self::assignments::{ClauseResolver, ResolvedClause, add_fields};
 use self::key_ranges::JoinKey;
 pub use self::queries::AffectedFiles;
-use self::queries::{CANDIDATE_FILES, CHANGED_FILES, ClauseGroup, GENERATED_PREFIX, GeneratedQuery, ResolvedChange};
+use self::queries::{CANDIDATE_FILES, CHANGED_FILES, ClauseGroup, GENERATED_PREFIX, GeneratedQuery, ResolvedChange, WORD_BITS};
 pub use self::replace_where::expand_replace_where;
 use crate::plan::plan;
 use crate::plan::write_scope::{WritingJob, list_tables};
@@ -62,8 +69,9 @@ pub struct ChangePlanner {
     execution: ExecutionContext,
     now_ns: i64,
     change: ResolvedChange,
-    /// The keys by which files are skipped, and the snapshot with their statistics.
-    skipping: Option<(Vec<JoinKey>, TableSnapshot)>,
+    /// The keys by which files are skipped, and their ranges once those are known.
+    keys: Vec<JoinKey>,
+    key_ranges: Vec<KeyRanges>,
     warnings: BTreeSet<String>,
     /// The job that computes the source, if that should happen only once.
     pub source_job: Option<Job>,
@@ -87,8 +95,9 @@ impl ChangePlanner {
                 return Err(DataError::internal("prepare", "the changed table is not the job's output"));
             }
             let execution = execution.with_shared_tables();
-            let layout = read_target(&statement, &target, &execution).await?;
-            let columns = convert_columns(layout.arrow_schema()?.fields())?;
+            let features = read_target(&statement, &target, &execution).await?;
+            let columns = convert_columns(features.layout.arrow_schema()?.fields())?;
+            statement.z_order = z_order::resolve_columns(&statement.z_order, &columns, &features)?;
 
             let mut job = job.clone();
             let views = job.tables.iter().flat_map(|table| &table.sql).flat_map(|view| find_references(&SqlQuery::decode(view)));
@@ -99,22 +108,31 @@ impl ChangePlanner {
                 dialect: sql.dialect(),
                 session: parsed.session,
                 target,
+                features,
                 old_columns: columns.clone(),
                 columns,
                 groups: Vec::new(),
                 excluded_files: Default::default(),
             };
-            let mut planner =
-                Box::new(Self { job, execution, now_ns, change, skipping: None, warnings: BTreeSet::new(), source_job: None });
+            let mut planner = Box::new(Self {
+                job,
+                execution,
+                now_ns,
+                change,
+                keys: Vec::new(),
+                key_ranges: Vec::new(),
+                warnings: BTreeSet::new(),
+                source_job: None,
+            });
+            if let Some(constraint) = planner.change.statement.constraint.clone() {
+                Box::pin(planner.resolve_constraint(constraint)).await?;
+                return Ok(planner);
+            }
 
             let source_columns = planner.inspect_source().await?;
-            planner.resolve_clauses(&source_columns, &layout)?;
+            planner.resolve_clauses(&source_columns)?;
             planner.convert_values().await?;
-            let keys = key_ranges::find_keys(&planner.change, &source_columns);
-            if !keys.is_empty() {
-                let snapshot = planner.read_snapshot().await?;
-                planner.skipping = (snapshot.files.len() >= key_ranges::MIN_FILES).then_some((keys, snapshot));
-            }
+            planner.keys = key_ranges::find_keys(&planner.change, &source_columns);
             Ok(planner)
         })
     }
@@ -124,10 +142,29 @@ impl ChangePlanner {
         self.change.statement.operation
     }
 
-    async fn read_snapshot(&self) -> Result<TableSnapshot, DataError> {
-        let target = &self.change.target;
-        let stores = &self.execution.stores;
-        read_snapshot(stores, &stores.canonical(&target.path)?, target.select_version()?, "prepare").await
+    /// Makes the search find the rows that violate a new constraint. Its condition is in Spark's dialect, as it is stored.
+    async fn resolve_constraint(&mut self, (name, condition): (String, String)) -> Result<(), DataError> {
+        let description = format!("the constraint `{name}`");
+        let layout = &self.change.features.layout;
+        if layout.constraints.conditions.iter().any(|(other, _)| other.eq_ignore_ascii_case(&description)) {
+            return Err(JobError::at("prepare", format!("{description} already exists")).hint("drop it first").into());
+        }
+        let added = TableConstraints { conditions: vec![(description, condition.clone())], ..TableConstraints::default() };
+        let checked = SqlConstraintEvaluator::new(&self.execution.stores).check(&added, &*layout.arrow_schema()?).await;
+        checked.map_err(|error| JobError { path: "prepare".to_owned(), ..error })?;
+
+        let violation = format!("({condition}\n) IS NOT TRUE");
+        let clause = ResolvedClause { condition: Some(violation), is_delete: true, assignments: Vec::new() };
+        self.change.groups.push((ClauseGroup::TargetOnly, vec![clause]));
+        self.change.dialect = SqlDialect::Spark;
+        self.change.session = Default::default();
+        Ok(())
+    }
+
+    /// Returns the table property that the statement sets.
+    pub fn describe_property(&self) -> Option<(String, String)> {
+        let (name, condition) = self.change.statement.constraint.clone()?;
+        Some((format!("{CONSTRAINT_PREFIX}{name}"), condition))
     }
 
     fn create_job(&self, query: GeneratedQuery) -> Job {
@@ -158,8 +195,9 @@ impl ChangePlanner {
         Ok(columns)
     }
 
-    fn resolve_clauses(&mut self, source_columns: &Fields, layout: &DeltaLayout) -> Result<(), JobError> {
-        let ResolvedChange { statement, dialect, old_columns, groups, .. } = &mut self.change;
+    fn resolve_clauses(&mut self, source_columns: &Fields) -> Result<(), JobError> {
+        let ResolvedChange { statement, dialect, features, old_columns, groups, .. } = &mut self.change;
+        let layout = &features.layout;
         // The new rows of an overwrite follow the rules of a write: they may omit columns, but none is dropped.
         let is_overwrite = statement.operation == ChangeOperation::Replace;
         if is_overwrite {
@@ -197,6 +235,12 @@ impl ChangePlanner {
                 let message =
                     format!("INSERT omits column `{name}`, but MERGE does not support the feature `allowColumnDefaults`");
                 return Err(JobError::at("prepare", message).hint("give the column a value"));
+            }
+        }
+        for name in &features.identity_columns {
+            let mut assignments = groups.iter().flat_map(|(_, clauses)| clauses).flat_map(|clause| &clause.assignments);
+            if !inserts.is_empty() || assignments.any(|assignment| assignment.path[0] == *name) {
+                return Err(JobError { path: "prepare".to_owned(), ..identity_column_error(name) });
             }
         }
         groups.extend((!inserts.is_empty()).then_some((ClauseGroup::SourceOnly, inserts)));
@@ -275,24 +319,26 @@ impl ChangePlanner {
         source.relation = format!("(SELECT {} FROM {SOURCE}) AS {}", columns.join(", "), source.alias);
     }
 
-    /// Returns the job that finds the ranges of the source's keys, if those may exclude files. `validated` is the plan of
+    /// Returns the job that finds the ranges of the source's keys, if it has any. `validated` is the plan of
     /// the rewrite over no files.
     pub fn key_range_job(&self, validated: &DatasetPlan) -> Option<Job> {
-        let (keys, _) = self.skipping.as_ref()?;
+        let keys = Some(&self.keys).filter(|keys| !keys.is_empty())?;
         let source_bytes = list_tables(validated).iter().flat_map(|table| &table.files).map(|file| file.size).sum();
         Some(self.create_job(key_ranges::select_ranges(&self.change, keys, source_bytes)?))
     }
 
     /// Excludes files from the search by the result of [`Self::key_range_job`], and returns their number.
     pub async fn exclude_files(&mut self, ranges: Dataset) -> Result<usize, DataError> {
-        let ranges = self.read_summary(ranges).await?;
-        let Some((keys, snapshot)) = self.skipping.take() else { return Ok(0) };
-        let excluded = key_ranges::exclude_files(&snapshot, &keys, &ranges);
-        self.change.excluded_files = excluded.map_err(|error| DataError::internal("prepare", error))?;
+        self.key_ranges = key_ranges::read_ranges(&self.keys, &self.read_summary(ranges).await?);
+        let target = &self.change.target;
+        let stores = &self.execution.stores;
+        let snapshot = read_snapshot(stores, &stores.canonical(&target.path)?, target, "prepare").await?;
+        let excluded = exclude_files(&snapshot, &self.key_ranges).map_err(|error| DataError::internal("prepare", error))?;
+        self.change.excluded_files = excluded.into_iter().map(|index| snapshot.files[index].location.clone()).collect();
         Ok(self.change.excluded_files.len())
     }
 
-    /// Reads a result that has one row for each file or range.
+    /// Reads a result that has one row for each file or range, or is a sample.
     async fn read_summary(&self, result: Dataset) -> Result<RecordBatch, DataError> {
         let schema = result.schema();
         let mut batches = Vec::new();
@@ -329,28 +375,65 @@ impl ChangePlanner {
             let file = candidates.and_then(|table| table.files.get((position / first_position(1)) as usize));
             let file = file.ok_or_else(|| DataError::internal("prepare", "a changed row is in none of the table's files"))?;
 
-            affected.matched.insert(file.location.clone());
+            affected.matched.push(file.location.clone());
             affected.changed.extend((updated + deleted > 0).then(|| file.location.clone()));
+            if self.change.writes_vectors() && updated + deleted > 0 {
+                let words = result.column(5).as_list::<i32>().value(row);
+                let words = words.as_primitive::<Int64Type>().iter().flatten().map(i64::unsigned_abs);
+                let list_rows = |word: u64| {
+                    (0..WORD_BITS).filter(move |bit| word >> bit & 1 == 1).map(move |bit| (word >> WORD_BITS) * WORD_BITS + bit)
+                };
+                affected.changed_rows.insert(file.location.clone(), words.flat_map(list_rows).collect());
+            }
             affected.has_repeated_matches |= most_matches > 1;
             affected.counts.num_updated_rows += updated.unsigned_abs();
             affected.counts.num_deleted_rows += deleted.unsigned_abs();
+        }
+        affected.matched.sort();
+        affected.changed.sort();
+
+        if let Some((name, condition)) = self.change.statement.constraint.as_ref().filter(|_| !affected.changed.is_empty()) {
+            let message = format!("{} rows violate the new constraint `{name}` ({condition})", affected.counts.num_deleted_rows);
+            return Err(JobError::at("prepare", message).hint("correct or delete them; a null result is a violation too").into());
         }
         Ok(affected)
     }
 
     /// Returns the files that `OPTIMIZE` rewrites.
     pub async fn plan_compaction(&self) -> Result<AffectedFiles, DataError> {
-        let ResolvedChange { dialect, session, target, .. } = &self.change;
+        let ResolvedChange { statement, dialect, session, target, .. } = &self.change;
         let stores = &self.execution.stores;
-        let condition = PartitionSelection::Satisfying(SqlQuery::new(*dialect, self.change.condition()).with_session(session));
+        let condition = SqlQuery::new(*dialect, self.change.condition()).with_session(session);
         let filter = WritingJob { job: &self.job, stores, now_ns: self.now_ns }.create_filter(&target.name, condition);
-        let changed = write::plan_compaction(stores, &stores.canonical(&target.path)?, pinned_version(target), filter).await?;
-        Ok(AffectedFiles { changed, ..AffectedFiles::default() })
+        let sort_keys: Vec<String> = statement.z_order.iter().map(|name| quote_identifier(name)).collect();
+        let location = stores.canonical(&target.path)?;
+        let changed = plan_compaction(stores, &location, pinned_version(target), filter, !sort_keys.is_empty()).await?;
+        Ok(AffectedFiles { changed, sort_keys, ..AffectedFiles::default() })
+    }
+
+    /// Returns the job that samples the columns of `ZORDER BY`, if there are several.
+    pub async fn sample_job(&self, files: &AffectedFiles) -> Result<Option<Job>, DataError> {
+        let columns = &self.change.statement.z_order;
+        if columns.len() < 2 || files.changed.is_empty() {
+            return Ok(None);
+        }
+        let rows = count_rows(&self.execution, &self.change.select_files(CHANGED_FILES, &files.changed)).await?;
+        // An odd step is less likely to follow a period of the rows.
+        Ok(Some(self.create_job(self.change.sample(files, columns, (rows / z_order::SAMPLE_ROWS) | 1))))
+    }
+
+    /// Makes the rewrite sort the files along the curve that the result of [`Self::sample_job`] gives.
+    pub async fn use_sample(&self, files: &mut AffectedFiles, sample: Dataset) -> Result<(), DataError> {
+        let key = z_order::build_sort_key(&self.read_summary(sample).await?);
+        files.sort_keys.insert(0, key.map_err(|error| DataError::internal("prepare", error))?);
+        Ok(())
     }
 
     /// Returns the job whose rows replace those of the changed files.
     pub fn rewrite_job(&self, files: &AffectedFiles) -> Job {
-        self.create_job(self.change.rewrite(files))
+        let mut job = self.create_job(self.change.rewrite(files));
+        job.write.ordered = self.operation() == ChangeOperation::Optimize;
+        job
     }
 
     /// Returns whether the user's tables have the same files in two plans of [`Self::rewrite_job`]. If they do not, the
@@ -366,30 +449,50 @@ impl ChangePlanner {
         })
     }
 
-    /// Returns the scope of the commit, after checking that the rewrite has lost none of its `written_rows`.
-    pub async fn describe_commit(&self, files: AffectedFiles, written_rows: u64) -> Result<WriteScope, DataError> {
-        let ResolvedChange { statement, target, .. } = &self.change;
-        let AffectedFiles { changed, mut counts, .. } = files;
-        let old_rows = count_rows(&self.execution, &self.change.select_files(CHANGED_FILES, &changed)).await?;
-        let kept_rows = old_rows.saturating_sub(counts.num_deleted_rows);
-        if written_rows < kept_rows || (written_rows > kept_rows && statement.source_only.is_empty()) {
+    /// Returns the number of inserted rows, after checking that the rewrite has lost none of the others.
+    async fn count_inserted_rows(&self, files: &AffectedFiles, written_rows: u64) -> Result<u64, DataError> {
+        let ChangeCounts { num_updated_rows: updated, num_deleted_rows: deleted, .. } = files.counts;
+        let mut expected = updated;
+        if !self.change.writes_vectors() {
+            let old_rows = count_rows(&self.execution, &self.change.select_files(CHANGED_FILES, &files.changed)).await?;
+            expected = old_rows.saturating_sub(deleted);
+        }
+        // The change data feed has two rows for an update, and one for any other change.
+        let has_feed = self.change.writes_changes(files);
+        expected += if has_feed { 2 * updated + deleted } else { 0 };
+
+        if written_rows < expected || (written_rows > expected && self.change.statement.source_only.is_empty()) {
             let message =
-                format!("{kept_rows} rows should remain of the rewritten files, but {written_rows} do; nothing was changed");
+                format!("{expected} rows should be written for the changed files, but {written_rows} are; nothing was changed");
             return Err(JobError::at("prepare", message).hint("use only deterministic functions in conditions").into());
         }
-        counts.num_inserted_rows = written_rows - kept_rows;
+        Ok((written_rows - expected) / if has_feed { 2 } else { 1 })
+    }
+
+    /// Returns the scope of the commit of `run`, and stores its deletion vectors.
+    pub async fn describe_commit(&self, files: AffectedFiles, written_rows: u64, run: &str) -> Result<WriteScope, DataError> {
+        let ResolvedChange { statement, target, .. } = &self.change;
+        let num_inserted_rows = self.count_inserted_rows(&files, written_rows).await?;
+        let AffectedFiles { changed, changed_rows, mut counts, .. } = files;
+        counts.num_inserted_rows = num_inserted_rows;
         counts.num_affected_rows = counts.num_inserted_rows + counts.num_updated_rows + counts.num_deleted_rows;
-        counts.num_removed_files = changed.len() as u64;
 
         let search_job = self.search_job();
         let reader = WritingJob { job: &search_job, stores: &self.execution.stores, now_ns: self.now_ns };
         let read = reader.describe_read(reader.list_tables_at(&target.path));
-        let read = read.ok_or_else(|| DataError::internal(&target.path, "the version of the changed table was not pinned"))?;
+        let mut read =
+            read.ok_or_else(|| DataError::internal(&target.path, "the version of the changed table was not pinned"))?;
+        read.keys.clone_from(&self.key_ranges);
+
+        let stores = &self.execution.stores;
+        let vectors = write_vectors(stores, &stores.canonical(&target.path)?, read.version, run, changed_rows).await?;
+        counts.num_removed_files = (changed.len() - vectors.len()) as u64;
         let condition = match (statement.operation, statement.target_only.first()) {
             (ChangeOperation::Replace, Some(deletion)) => deletion.condition.as_ref().map(|sql| sql.text().replace("\n)", ")")),
             _ => statement.condition.as_ref().map(|sql| sql.text().to_owned()),
         };
-        let rewrite = FileRewrite { operation: statement.operation, condition, removed: changed, counts };
+        let rewrite =
+            FileRewrite { operation: statement.operation, condition, removed: changed.into_iter().collect(), vectors, counts };
         Ok(WriteScope { read: Some(read), rewrite: Some(Box::new(rewrite)), ..WriteScope::default() })
     }
 }
@@ -403,20 +506,20 @@ fn rewrites_files(statement: &TableChange) -> bool {
     statement.source.is_none() || !statement.matched.is_empty() || !statement.target_only.is_empty()
 }
 
-/// Returns the layout of a statement's target, or the reason why the statement cannot change it.
+/// Returns the features of a statement's target, or the reason why the statement cannot change it.
 async fn read_target(
     statement: &TableChange,
     target: &TableSpec,
     execution: &ExecutionContext,
-) -> Result<DeltaLayout, DataError> {
-    if target.version.is_some() || target.as_of.is_some() {
+) -> Result<ChangeFeatures, DataError> {
+    if !target.is_latest() {
         let error = JobError::at("prepare", format!("only the latest version of `{}` can be changed", target.name));
         return Err(error.hint("name the table without a version").into());
     }
     let location = execution.stores.canonical(&target.path)?;
     let rewriter = rewrites_files(statement).then_some(statement.operation);
-    let layout = write::read_layout(&execution.stores, &location, pinned_version(target), rewriter).await?;
-    Ok(layout.ok_or_else(|| not_delta_error(&target.name, "prepare"))?)
+    let features = write::read_change_features(&execution.stores, &location, pinned_version(target), rewriter).await?;
+    Ok(features.ok_or_else(|| not_delta_error(&target.name, "prepare"))?)
 }
 
 /// Returns the columns with the types that SQL sees.

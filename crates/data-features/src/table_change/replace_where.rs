@@ -13,7 +13,6 @@ use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::ErrorKind;
 use sheaf_job_spec::{Job, WriteSpec};
 use sheaf_sql_planner::frontend::select_all_sql;
-use sheaf_sql_planner::open_table::partition_filter::PartitionSelection;
 use sheaf_sql_spec::{PREPARED, SqlQuery};
 use sheaf_table_spec::{TableFormat, TableSpec, WriteMode, WriteOptions};
 
@@ -38,7 +37,7 @@ pub async fn expand_replace_where(stores: &StoreRegistry, job: &mut Job, now_ns:
         return Ok(());
     }
 
-    let layout = read_layout(stores, &location, None, None).await?;
+    let layout = read_layout(stores, &location).await?;
     let partitions = match &layout {
         Some(layout) if write.partition_by.is_empty() || write.partition_by == layout.partition_columns() => {
             layout.partition_schema()?
@@ -49,7 +48,7 @@ pub async fn expand_replace_where(stores: &StoreRegistry, job: &mut Job, now_ns:
         _ => return Ok(()),
     };
     let condition = SqlQuery::decode(condition);
-    let filter = WritingJob { job, stores, now_ns }.create_filter(PREPARED, PartitionSelection::Satisfying(condition.clone()));
+    let filter = WritingJob { job, stores, now_ns }.create_filter(PREPARED, condition.clone());
     let probe = filter.select(RecordBatch::new_empty(partitions)).await;
     if !probe.is_err_and(|error| matches!(error.kind, ErrorKind::UnknownColumn(_))) {
         return Ok(());

@@ -32,7 +32,7 @@ impl DatabaseQuery {
     /// Returns the query of a database table.
     pub(super) fn new(table: &TableSpec, params: &BTreeMap<String, JobParam>, now_ns: i64) -> Result<Self, JobError> {
         let job_path = format!("tables.{}", table.name);
-        if table.version.is_some() || table.as_of.is_some() {
+        if !table.is_latest() {
             let error = JobError::at(job_path, "a database table has no versions");
             return Err(error.hint("filter by time in `query`, or retain the rows of a model with `keep: true`"));
         }

@@ -14,8 +14,10 @@ use sheaf_numeric::canonical_json;
 use sheaf_table_spec::{JobParam, TableFormat, TableSpec};
 use tokio::sync::Mutex;
 
-use super::process::{EXTRACTION_TASK_KIND, ExtractionTask, StoredExtract, choose_directory, remove_directory};
+use super::extraction::{ExtractRequest, ExtractionTask, StoredExtract, choose_directory, remove_directory};
+use super::process::dispatch;
 use super::query::{DatabaseQuery, is_database_table};
+use super::scan::DatabaseScan;
 use crate::inference::schema_workers::InferenceContext;
 
 /// The directory of the extracts that are not among a job's temporary files, relative to the store.
@@ -27,6 +29,8 @@ pub struct TableExtract {
     /// The table as it was declared.
     pub table: TableSpec,
     query: DatabaseQuery,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    scan: Option<DatabaseScan>,
     /// The extract.
     pub stored: StoredExtract,
 }
@@ -58,9 +62,9 @@ impl ExtractScope {
         })
     }
 
-    /// Returns the extracts in the order in which they were made.
+    /// Returns the extracts in the order in which they were made, without those that only show a table's columns.
     pub async fn list(&self) -> Vec<TableExtract> {
-        self.extracts.lock().await.clone()
+        self.extracts.lock().await.iter().filter(|extract| extract.scan != Some(DatabaseScan::default())).cloned().collect()
     }
 
     /// Removes the files of a temporary scope.
@@ -80,10 +84,12 @@ impl ExtractScope {
         table: &TableSpec,
         connection: &str,
         query: DatabaseQuery,
+        scan: Option<DatabaseScan>,
     ) -> Result<String, DataError> {
         let mut extracts = self.extracts.lock().await;
         let earlier = extracts.iter().find(|extract| {
-            extract.table.name == table.name && extract.table.connection == table.connection && extract.query == query
+            let has_rows = extract.query == query && (extract.scan.is_none() || extract.scan == scan);
+            extract.table.name == table.name && extract.table.connection == table.connection && has_rows
         });
         if let Some(extract) = earlier {
             return Ok(extract.stored.location.clone());
@@ -91,7 +97,9 @@ impl ExtractScope {
 
         self.may_have_files.store(true, Ordering::Relaxed);
         let directory = self.kept_directory.as_ref().filter(|_| table.keep).unwrap_or(&self.directory).clone();
-        let task = ExtractionTask { connection: connection.to_owned(), query, row_limit: self.row_limit, directory };
+        let row_limit = if scan == Some(DatabaseScan::default()) { Some(0) } else { self.row_limit };
+        let task =
+            ExtractionTask { connection: connection.to_owned(), request: ExtractRequest { query, row_limit, scan }, directory };
         let stored = self.run_once(context, &table.name, &task).await.map_err(|error| match error.retry {
             _ if is_store_outage(&error) => DataError::Outage(error.message),
             true => DataError::unavailable("write", &task.directory, &error.message),
@@ -99,7 +107,7 @@ impl ExtractScope {
         })?;
 
         let location = stored.location.clone();
-        extracts.push(TableExtract { table: table.clone(), query: task.query, stored });
+        extracts.push(TableExtract { table: table.clone(), query: task.request.query, scan: task.request.scan, stored });
         Ok(location)
     }
 
@@ -117,17 +125,7 @@ impl ExtractScope {
             return Ok(stored);
         }
 
-        let stored = match context.workers {
-            Some(workers) => {
-                let mut connections = context.stores.list_stored_connections();
-                connections.retain(|connection| connection.name == task.connection);
-                let encoded = serde_json::to_vec(&(task, connections)).map_err(ExecutionError::internal)?;
-                let output = workers.run_on_worker(EXTRACTION_TASK_KIND, encoded.into(), is_job).await;
-                let output = output.map_err(|reason| DataError::input(format!("connection `{}`", task.connection), reason))?;
-                serde_json::from_slice::<Result<StoredExtract, ExecutionError>>(&output).map_err(ExecutionError::internal)??
-            }
-            None => task.run(context.stores).await?,
-        };
+        let stored = dispatch(context, task, is_job).await?;
         if is_job {
             // A former leader may have recorded another complete extract. The journal then decides which one the job reads.
             records.create(&record, &stored).await?;
@@ -136,11 +134,12 @@ impl ExtractScope {
     }
 }
 
-/// Returns the Parquet table that stands for a database table, or `None` for any other table.
+/// Returns the Parquet table that stands for a database table, or `None` for any other table. It has at least the part in `scan`.
 pub fn resolve_extract<'a>(
     scope: Option<&'a ExtractScope>,
     context: InferenceContext<'a>,
     table: &'a TableSpec,
+    scan: Option<DatabaseScan>,
     params: &'a BTreeMap<String, JobParam>,
     now_ns: i64,
 ) -> BoxFuture<'a, Result<Option<TableSpec>, DataError>> {
@@ -168,7 +167,7 @@ pub fn resolve_extract<'a>(
                 JobError::at(&job_path, "this command cannot read a database").hint("export the table with `sheaf sql --to FILE`")
             })?;
             let query = DatabaseQuery::new(table, params, now_ns)?;
-            location = scope.find_or_extract(context, table, connection, query).await?;
+            location = scope.find_or_extract(context, table, connection, query, scan).await?;
         }
         let format = Some(TableFormat::Parquet);
         Ok(Some(TableSpec { path: location, format, connection: None, table: None, query: None, ..table.clone() }))

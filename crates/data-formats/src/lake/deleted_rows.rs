@@ -33,6 +33,12 @@ impl DeletedRows {
             Some(descriptor) => delta::read_deletion_vector(object, &rewrite.table, descriptor).await?,
             None => RoaringTreemap::new(),
         };
+        if let Some(descriptor) = &rewrite.selection_vector {
+            let stored_rows = rewrite.stored_rows.ok_or_else(|| DataError::internal(&object.file().location, "no row count"))?;
+            let mut others = RoaringTreemap::new();
+            others.insert_range(0..stored_rows);
+            rows |= others - delta::read_deletion_vector(object, &rewrite.table, descriptor).await?;
+        }
         for file in &rewrite.delete_files {
             let deletes = object.open_delete_file(file)?;
             rows |= match &file.content {

@@ -115,15 +115,10 @@ pub struct NestedPartitionValue {
 /// A set of deleted rows of one data file.
 #[derive(Debug, Clone)]
 pub enum SnapshotDelete {
-    /// A Delta deletion vector.
-    DeltaVector {
-        /// The URL of the table, to which the descriptor is relative.
-        table: String,
-        /// The descriptor from the log, as JSON.
-        descriptor: String,
-        /// The canonical location of the vector's file, unless the descriptor contains the vector.
-        location: Option<String>,
-    },
+    /// The rows of a Delta deletion vector.
+    DeltaVector(DeltaVector),
+    /// All other rows than those of a Delta deletion vector.
+    OutsideDeltaVector(DeltaVector),
     /// An Iceberg delete file.
     File {
         /// The canonical location.
@@ -133,7 +128,28 @@ pub enum SnapshotDelete {
     },
 }
 
+/// A reference to a Delta deletion vector.
+#[derive(Debug, Clone)]
+pub struct DeltaVector {
+    /// The URL of the table, to which the descriptor is relative.
+    pub table: String,
+    /// The descriptor from the log, as JSON.
+    pub descriptor: String,
+    /// The canonical location of the vector's file, unless the descriptor contains the vector.
+    pub location: Option<String>,
+}
+
 impl TableSnapshot {
+    /// Adds a column that is not in the table's schema. Without a name in the files, it has one value for each file.
+    pub(crate) fn add_column(&mut self, name: &str, data_type: &DataType, stored_name: Option<&str>) {
+        let physical_names = vec![stored_name.unwrap_or(name).to_owned()];
+        self.columns.push(SnapshotColumn {
+            spec: ColumnSpec::new(name.to_owned(), types::name(data_type)),
+            field: SnapshotField { name: name.to_owned(), physical_names, ..SnapshotField::default() },
+            is_partition: stored_name.is_none(),
+        });
+    }
+
     /// Returns the columns that are not partition columns.
     pub fn stored_columns(&self) -> Vec<ColumnSpec> {
         self.columns.iter().filter(|column| !column.is_partition).map(|column| column.spec.clone()).collect()
@@ -151,7 +167,7 @@ impl SnapshotDelete {
     /// Returns the location of the file that has the rows, if there is one.
     pub(crate) fn location(&self) -> Option<&String> {
         match self {
-            Self::DeltaVector { location, .. } => location.as_ref(),
+            Self::DeltaVector(vector) | Self::OutsideDeltaVector(vector) => vector.location.as_ref(),
             Self::File { location, .. } => Some(location),
         }
     }

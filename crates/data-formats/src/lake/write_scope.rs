@@ -13,9 +13,12 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::ObjectVersion;
-use sheaf_errors::JobError;
+use sheaf_errors::{ErrorKind, JobError};
 use sheaf_sql_spec::table_change::{ChangeCounts, ChangeOperation};
 
+use super::delta::deletion_vectors::WrittenVector;
+use super::key_ranges::KeyRanges;
+use super::snapshot::TableSnapshot;
 use crate::columns::batches::cast_strict;
 use crate::source::StoredView;
 use crate::types::ColumnSpec;
@@ -27,6 +30,18 @@ pub type PartitionText = Vec<Option<String>>;
 pub trait PartitionFilter: Debug + Send + Sync {
     /// Returns the indexes of the rows that satisfy the predicate.
     fn select(&self, partitions: RecordBatch) -> BoxFuture<'_, Result<BTreeSet<u64>, JobError>>;
+}
+
+/// The predicates by which a query has read a table. The SQL engine implements it.
+pub trait ReadFilter: Debug + Send + Sync {
+    /// Returns the indexes of the files in which the query may read a row.
+    fn select_files<'a>(&'a self, files: &'a TableSnapshot) -> BoxFuture<'a, BTreeSet<u64>>;
+}
+
+/// Returns the error for a commit that another writer has made invalid. The job can compute its rows again.
+pub(crate) fn conflict_error(cause: &str) -> JobError {
+    let error = JobError::at("", format!("conflict with another writer: {cause}, so the job must be submitted again"));
+    error.with_kind(ErrorKind::Conflict)
 }
 
 /// The scope of a write. The default is that of a blind append, or of an overwrite of all rows.
@@ -50,13 +65,16 @@ pub struct WriteScope {
 pub struct TableRead {
     /// The ID of the table.
     pub table_id: String,
-    /// The version that was read.
+    /// The version that was read. That of an Iceberg table without a snapshot is 0.
     pub version: u64,
     /// The query, unless the transaction may have read more than that selects.
     pub query: Option<Box<ReadingQuery>>,
-    /// The partitions that `query` reads. Without them, all count as read.
+    /// The files that `query` reads. Without it, all count as read.
     #[serde(skip)]
-    pub partitions: Option<Arc<dyn PartitionFilter>>,
+    pub filter: Option<Arc<dyn ReadFilter>>,
+    /// The keys to which a `MERGE` further limits that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<KeyRanges>,
 }
 
 /// The query by which a transaction has read its table.
@@ -79,6 +97,9 @@ pub struct FileRewrite {
     pub condition: Option<String>,
     /// The locations of the files that the new ones replace.
     pub removed: BTreeSet<String>,
+    /// The deletion vectors with which some of those files stay in the table.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub vectors: BTreeMap<String, WrittenVector>,
     /// The numbers of changed rows.
     pub counts: ChangeCounts,
 }
@@ -105,6 +126,16 @@ pub fn parse_partitions(columns: &SchemaRef, partitions: &[PartitionText]) -> Re
     RecordBatch::try_new_with_options(Arc::clone(columns), arrays, &options).map_err(|error| JobError::at("", error.to_string()))
 }
 
+/// Returns bytes for each row of partition values, which are equal if the values are.
+pub(crate) fn encode_partitions(values: &RecordBatch) -> Result<Vec<Vec<u8>>, DataError> {
+    if values.num_columns() == 0 {
+        return Ok(vec![Vec::new(); values.num_rows()]);
+    }
+    let fields = values.columns().iter().map(|column| SortField::new(column.data_type().clone())).collect();
+    let keys = RowConverter::new(fields).and_then(|converter| converter.convert_columns(values.columns()));
+    Ok(keys.map_err(|error| DataError::internal("partition values", error))?.iter().map(|key| key.data().to_vec()).collect())
+}
+
 impl WriteScope {
     /// Returns whether the write only moves rows to other files.
     pub(crate) fn is_compaction(&self) -> bool {
@@ -125,9 +156,7 @@ impl WriteScope {
             Some(filter) => filter.select(values).await?,
             None if columns.fields().is_empty() => return Ok(files),
             None => {
-                let fields = columns.fields().iter().map(|field| SortField::new(field.data_type().clone())).collect();
-                let keys = RowConverter::new(fields).and_then(|converter| converter.convert_columns(values.columns()));
-                let keys = keys.map_err(|error| DataError::internal("partition values", error))?;
+                let keys = encode_partitions(&values)?;
                 let new_keys: HashSet<_> = keys.iter().take(new_partitions.len()).collect();
                 (0..).zip(keys.iter()).filter(|(_, key)| new_keys.contains(key)).map(|(index, _)| index).collect()
             }

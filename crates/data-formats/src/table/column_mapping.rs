@@ -96,14 +96,13 @@ fn list_ids(fields: &Fields) -> HashSet<i32> {
 /// Returns the index among the table's fields of each field of a file.
 fn match_fields(in_file: &Fields, in_table: &[SnapshotField]) -> Vec<Option<usize>> {
     let by_id: HashMap<i32, usize> = in_table.iter().enumerate().filter_map(|(index, field)| Some((field.id?, index))).collect();
-    if !by_id.is_empty() && in_file.iter().any(|field| find_id(field).is_some()) {
-        return in_file.iter().map(|field| by_id.get(&find_id(field)?).copied()).collect();
-    }
+    let file_has_ids = in_file.iter().any(|field| find_id(field).is_some());
+    // The hidden columns of a Delta table have no IDs, even if its other columns do.
     let mut by_name: HashMap<&String, usize> = HashMap::new();
-    for (index, field) in in_table.iter().enumerate() {
+    for (index, field) in in_table.iter().enumerate().filter(|(_, field)| !file_has_ids || field.id.is_none()) {
         by_name.extend(field.physical_names.iter().map(|name| (name, index)));
     }
-    in_file.iter().map(|field| by_name.get(field.name()).copied()).collect()
+    in_file.iter().map(|field| find_id(field).and_then(|id| by_id.get(&id)).or(by_name.get(field.name())).copied()).collect()
 }
 
 fn find_missing(matches: &[Option<usize>], in_table: &[SnapshotField]) -> Vec<usize> {

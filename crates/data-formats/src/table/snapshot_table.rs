@@ -158,7 +158,7 @@ async fn map_files(
         for (name, value) in &file.partition_values {
             if let Some(&index) = index_by_name.get(name)
                 && !mapping.missing_columns.contains(&index)
-                && fields[index].id.is_some_and(|id| !mapping.stored_ids.contains(&id))
+                && fields[index].id.is_none_or(|id| !mapping.stored_ids.contains(&id))
             {
                 mapping.exclude_column(name);
                 add_constant(&mut mapping.rewrite, &columns[index], value, &file.location)?;
@@ -198,9 +198,13 @@ fn add_deletes(
 ) -> Result<(), DataError> {
     for delete in &file.deletes {
         match delete {
-            SnapshotDelete::DeltaVector { table, descriptor, .. } => {
-                rewrite.table.clone_from(table);
-                rewrite.deletion_vector = Some(descriptor.clone());
+            SnapshotDelete::DeltaVector(vector) => {
+                rewrite.table.clone_from(&vector.table);
+                rewrite.deletion_vector = Some(vector.descriptor.clone());
+            }
+            SnapshotDelete::OutsideDeltaVector(vector) => {
+                rewrite.table.clone_from(&vector.table);
+                rewrite.selection_vector = Some(vector.descriptor.clone());
             }
             SnapshotDelete::File { location, content } => {
                 let PinnedFile { size, etag, modified_ns, .. } = pins[location].clone();

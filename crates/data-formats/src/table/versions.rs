@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use arrow::array::RecordBatch;
 use futures::FutureExt;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
@@ -82,6 +83,27 @@ pub async fn pin_aliases(stores: &StoreRegistry, tables: &[&TableSpec]) -> Resul
     Ok(tables)
 }
 
+/// Returns the newest `limit` versions of a table, and whether their numbers ascend. Returns `None` if it has no versions.
+pub async fn read_history(
+    stores: &StoreRegistry,
+    table: &TableSpec,
+    limit: usize,
+    job_path: &str,
+) -> Result<Option<(RecordBatch, bool)>, DataError> {
+    if table.connection.is_none()
+        && let Some(commits) = delta::history::read_history(stores, &stores.canonical(&table.path)?, limit).await?
+    {
+        return Ok(Some((commits, true)));
+    }
+    if table.connection.is_some() && !is_in_catalog(stores, table)? {
+        return Ok(None);
+    }
+    match locate_table(stores, table, job_path).boxed().await? {
+        LocatedTable::Versioned(_) => Ok(Some((iceberg::read_history(stores, table, limit, job_path).await?, false))),
+        LocatedTable::Listed { .. } => Ok(None),
+    }
+}
+
 /// Reads the snapshot that a table selects. Returns `None` if its format has no versions.
 pub async fn read_snapshot(
     context: InferenceContext<'_>,
@@ -92,6 +114,11 @@ pub async fn read_snapshot(
 ) -> Result<Option<TableSnapshot>, DataError> {
     let selector = table.select_version()?;
     let format = found.format.title();
+    if table.changes_from.is_some() && found.format != TableFormat::Delta {
+        let error =
+            JobError::at(job_path, format!("only a Delta table has a change data feed, but this one's format is {format}"));
+        return Err(error.hint("read the table itself").into());
+    }
     if !found.format.has_versions() {
         if selector == VersionSelector::Latest {
             return Ok(None);
@@ -108,7 +135,7 @@ pub async fn read_snapshot(
 
     let snapshot = match found.format {
         TableFormat::Iceberg => iceberg::read_snapshot(context, table, planner, job_path).boxed().await?,
-        _ => delta::read_snapshot(context.stores, &found.root, selector, job_path).await?,
+        _ => delta::read_table(context.stores, &found.root, table, job_path).await?,
     };
     if let Some(pinned) = table.pinned.as_ref().filter(|pinned| pinned.table_id != snapshot.version.table_id) {
         let version = pinned.version.map_or_else(String::new, |version| format!("version {version} of "));

@@ -316,12 +316,12 @@ impl OpenFile {
         has_large_footer || has_all_rows || (self.bytes >= 2 * FILE_BYTES && !layout.is_single_file)
     }
 
-    /// Completes the file. Returns its log entry if it belongs to a Delta table.
+    /// Completes the file. Returns its log entry if it belongs to a table with a log.
     fn close(self, layout: &FileLayout, partition: &[String]) -> Result<Option<FileDescription>, ParquetError> {
         let FormatWriter::Parquet(mut writer, schema) = self.writer else { return Ok(None) };
         let (footer, _) = finish_file(&mut writer)?;
         let size = writer.bytes_written() as u64;
-        layout.delta.as_ref().map(|delta| delta.describe_file(&schema, &footer, &self.nan_columns, size, partition)).transpose()
+        layout.table.as_ref().map(|table| table.describe_file(&schema, &footer, &self.nan_columns, size, partition)).transpose()
     }
 }
 

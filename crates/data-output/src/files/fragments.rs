@@ -10,7 +10,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use serde::{Deserialize, Serialize};
 use sheaf_data_formats::columns::batches::{COLUMN_OVERHEAD, cast_strict};
-use sheaf_data_formats::lake::delta::DeltaLayout;
+use sheaf_data_formats::lake::delta::constraints::ConstraintEvaluator;
 use sheaf_data_storage::documents::join;
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::{MIN_PART_BYTES, StoreRegistry};
@@ -90,6 +90,7 @@ pub struct FragmentWriter<'a> {
     stores: &'a StoreRegistry,
     target: &'a FragmentTarget,
     schema: SchemaRef,
+    evaluator: Box<dyn ConstraintEvaluator>,
     buffer: PartitionBuffer,
     buffer_bytes: usize,
     needs_nanoseconds: bool,
@@ -103,11 +104,18 @@ pub struct FragmentWriter<'a> {
 
 impl<'a> FragmentWriter<'a> {
     /// Creates a writer that encodes its rows whenever it has `buffer_bytes` of them. That size affects the files.
-    pub fn new(stores: &'a StoreRegistry, target: &'a FragmentTarget, schema: SchemaRef, buffer_bytes: usize) -> Self {
+    pub fn new(
+        stores: &'a StoreRegistry,
+        target: &'a FragmentTarget,
+        schema: SchemaRef,
+        buffer_bytes: usize,
+        evaluator: Box<dyn ConstraintEvaluator>,
+    ) -> Self {
         Self {
             stores,
             target,
             schema: target.layout.apply_file_types(schema),
+            evaluator,
             buffer: PartitionBuffer::default(),
             buffer_bytes,
             needs_nanoseconds: false,
@@ -120,7 +128,7 @@ impl<'a> FragmentWriter<'a> {
 
     /// Adds rows, without any columns after those of the schema. Returns whether they filled and flushed the buffer.
     pub async fn push(&mut self, rows: &RecordBatch) -> Result<bool, DataError> {
-        self.buffer_rows(rows)?;
+        self.buffer_rows(rows).await?;
         let is_full = self.buffer.bytes >= self.buffer_bytes;
         if is_full {
             self.flush().await?;
@@ -128,23 +136,22 @@ impl<'a> FragmentWriter<'a> {
         Ok(is_full)
     }
 
-    fn buffer_rows(&mut self, rows: &RecordBatch) -> Result<(), DataError> {
+    async fn buffer_rows(&mut self, rows: &RecordBatch) -> Result<(), DataError> {
         let layout = &self.target.layout;
         let columns =
             rows.columns().iter().zip(self.schema.fields()).map(|(column, field)| cast_strict(column, field.data_type()));
         let columns: Vec<ArrayRef> = columns.collect::<Result<_, _>>().map_err(encoding_error)?;
         let mut rows = RecordBatch::try_new(SchemaRef::clone(&self.schema), columns).map_err(encoding_error)?;
-        if let Some(delta) = &layout.delta {
-            rows = delta.convert(&rows).map_err(|error| DataError::input("output", error.to_string()))?;
+        let mut keys = Vec::new();
+        if let Some(table) = &layout.table {
+            let encoded = table.encode(rows, self.evaluator.as_ref()).await;
+            (rows, keys) = encoded.map_err(|error| DataError::input("output", error.to_string()))?;
+        } else {
+            for name in &layout.partition_by {
+                keys.push(rows.remove_column(rows.schema_ref().index_of(name).map_err(encoding_error)?));
+            }
         }
-
-        let mut partition_columns = Vec::new();
-        for name in layout.delta.as_ref().map_or_else(|| layout.partition_by.clone(), DeltaLayout::physical_partition_columns) {
-            let index = rows.schema_ref().index_of(&name).map_err(encoding_error)?;
-            // The files of a Delta table keep their partition columns, which readers allow and some tables require.
-            partition_columns.push(if layout.delta.is_some() { rows.column(index).clone() } else { rows.remove_column(index) });
-        }
-        self.buffer.push(rows, &partition_columns).map_err(encoding_error)
+        self.buffer.push(rows, &keys, layout).map_err(|error| DataError::input("output", error.to_string()))
     }
 
     /// Turns the buffered rows into pieces, and releases their batches.
@@ -158,7 +165,12 @@ impl<'a> FragmentWriter<'a> {
             // The pieces of a partition have equal sizes, and may exceed the target rather than be half as large.
             let piece_count = (positions.len() + max_rows / 2) / max_rows;
             for positions in positions.chunks(positions.len().div_ceil(piece_count.max(1))) {
-                let batches = buffer.gather(positions).map_err(encoding_error)?;
+                let mut batches = buffer.gather(positions).map_err(encoding_error)?;
+                let table = self.target.layout.table.as_ref();
+                if let Some(columns) = table.and_then(|table| table.select_stored(batches[0].schema_ref(), &partition)) {
+                    batches =
+                        batches.iter().map(|rows| rows.project(&columns)).collect::<Result<_, _>>().map_err(encoding_error)?;
+                }
                 let (piece, output_bytes) = self.create_piece(batches).map_err(encoding_error)?;
                 let arrow_bytes = output_bytes * ASSUMED_COMPRESSION + self.schema.fields().len() * COLUMN_OVERHEAD;
                 self.open_bytes += if piece.is_encoded { piece.body.len() } else { arrow_bytes } as u64;

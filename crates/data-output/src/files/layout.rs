@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use serde::{Deserialize, Serialize};
 use sheaf_data_formats::hive_paths::format_partition_segment;
-use sheaf_data_formats::lake::delta::DeltaLayout;
+use sheaf_data_formats::lake::table_layout::TableLayout;
 use sheaf_data_formats::types;
 use sheaf_table_spec::{FileOptions, TextOutput};
 
@@ -15,12 +15,17 @@ pub(super) type PartitionValues = Vec<String>;
 /// The format and the partitioning of an output's files.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct FileLayout {
-    /// The columns of the Hive-style directories. A Delta table has its own partitioning instead.
+    /// The columns of the Hive-style directories. A table with a log has its own partitioning instead.
     pub partition_by: Vec<String>,
     /// The format of text files. Without it, the files are Parquet.
     pub text: Option<TextOutput>,
-    /// The layout of the Delta table that the files belong to.
-    pub delta: Option<DeltaLayout>,
+    /// The layout of the Delta or Iceberg table that the files belong to. The stored key is kept for compatibility.
+    #[serde(rename = "delta")]
+    pub table: Option<TableLayout>,
+    /// The number of times that the job has written and discarded its files. The new ones get other names, which no delayed
+    /// deletion has.
+    #[serde(default)]
+    pub repetition: u32,
     /// The names of the types to which columns are cast, so that the new files can be read with the existing ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub file_types: BTreeMap<String, String>,
@@ -41,7 +46,7 @@ pub struct FileLayout {
 impl FileLayout {
     /// Returns the names of the partition columns. The rows may lack one that has a default in its Delta table.
     pub fn partition_columns(&self) -> &[String] {
-        self.delta.as_ref().map_or(self.partition_by.as_slice(), DeltaLayout::partition_columns)
+        self.table.as_ref().map_or(self.partition_by.as_slice(), TableLayout::partition_columns)
     }
 
     /// Returns the schema in which rows of `schema` are written.
@@ -56,10 +61,11 @@ impl FileLayout {
         SchemaRef::new(Schema::new(schema.fields().iter().map(convert).collect::<Vec<_>>()))
     }
 
-    /// Returns the path of a partition's file. A Delta table has no directories for its partitions.
+    /// Returns the path of a partition's file. A table with a log has no directories for its partitions.
     pub(super) fn file_path(&self, partition: &[String], stem: &str) -> String {
-        let segments = self.partition_by.iter().zip(partition).filter(|_| self.delta.is_none());
+        let segments = self.partition_by.iter().zip(partition).filter(|_| self.table.is_none());
         let directories: String = segments.map(|(name, value)| format_partition_segment(name, value)).collect();
-        format!("{directories}{stem}.{}", self.text.as_ref().map_or("parquet", |text| text.extension.as_str()))
+        let suffix = if self.repetition == 0 { String::new() } else { format!("-{}", self.repetition) };
+        format!("{directories}{stem}{suffix}.{}", self.text.as_ref().map_or("parquet", |text| text.extension.as_str()))
     }
 }

@@ -16,7 +16,7 @@ use sheaf_data_formats::columns::gather::{RowPosition, gather_rows, take_rows};
 use sheaf_data_formats::hive_paths::format_partition_segment;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::layout::PartitionValues;
+use super::layout::{FileLayout, PartitionValues};
 
 /// The average length at which runs of consecutive rows are cheaper to encode as slices than to copy.
 const MIN_RUN_ROWS: usize = 1024;
@@ -56,10 +56,15 @@ pub(super) struct PartitionBuffer {
 
 impl PartitionBuffer {
     /// Adds rows, with the values of their partition columns.
-    pub(super) fn push(&mut self, mut batch: RecordBatch, partition_columns: &[ArrayRef]) -> Result<(), ArrowError> {
+    pub(super) fn push(
+        &mut self,
+        mut batch: RecordBatch,
+        partition_columns: &[ArrayRef],
+        layout: &FileLayout,
+    ) -> Result<(), ArrowError> {
         let batch_index = self.batches.len() as u32;
         if partition_columns.is_empty() {
-            let partition = self.find_partition(&[], 0)?;
+            let partition = self.find_partition(&[], 0, layout)?;
             self.positions[partition].extend((0..batch.num_rows() as u32).map(|row| (batch_index, row)));
         } else {
             let fields = partition_columns.iter().map(|column| SortField::new(column.data_type().clone())).collect();
@@ -70,7 +75,7 @@ impl PartitionBuffer {
                 let partition = if let Some(known) = self.by_key.get(key.data()) {
                     *known
                 } else {
-                    let partition = self.find_partition(partition_columns, row)?;
+                    let partition = self.find_partition(partition_columns, row, layout)?;
                     self.by_key.insert(key.data().into(), partition);
                     partition
                 };
@@ -99,9 +104,13 @@ impl PartitionBuffer {
     }
 
     /// Returns the index of a row's partition, which is added if it is new.
-    fn find_partition(&mut self, columns: &[ArrayRef], row: usize) -> Result<usize, ArrowError> {
+    fn find_partition(&mut self, columns: &[ArrayRef], row: usize, layout: &FileLayout) -> Result<usize, ArrowError> {
         let mut values = PartitionValues::new();
         for column in columns {
+            if let Some(table) = &layout.table {
+                values.push(table.format_key(&column.slice(row, 1))?);
+                continue;
+            }
             let text = cast(&column.slice(row, 1), &DataType::Utf8)?;
             // A string that has the directory of null belongs to that partition.
             let has_own_directory = |value: &&str| format_partition_segment("", value) != format_partition_segment("", "");

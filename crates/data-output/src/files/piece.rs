@@ -97,7 +97,7 @@ pub(super) struct Piece {
     pub(super) is_encoded: bool,
     /// The columns that were converted from nanoseconds to microseconds.
     pub(super) narrowed_columns: Vec<usize>,
-    /// The columns with NaN, in an encoded piece of a Delta table.
+    /// The columns with NaN, in an encoded piece of a table with a log.
     pub(super) nan_columns: NanColumns,
     /// The range of the body in the content, when the piece has just been encoded.
     #[serde(skip)]
@@ -146,7 +146,7 @@ impl Piece {
         if rows > 0 {
             write_row_group(&mut writer, batches)?;
         }
-        if layout.delta.is_some() {
+        if layout.table.is_some() {
             batches.iter().for_each(|batch| piece.nan_columns.observe(batch));
         }
         Ok(Self { body: PARQUET_MAGIC.len()..writer.bytes_written(), content: writer.into_inner()?.into(), ..piece })

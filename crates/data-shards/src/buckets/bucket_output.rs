@@ -13,6 +13,7 @@ use sheaf_data_formats::columns::batches::max_batch_bytes;
 use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_output::files::{FragmentIndex, FragmentTarget, FragmentWriter, ROW_GROUP_BYTES, measure_rows};
 use sheaf_data_storage::stores::StoreRegistry;
+use sheaf_sql_planner::constraints::SqlConstraintEvaluator;
 
 use super::bucket::external_error;
 use super::bucket_spill::{BucketBuffer, BucketRows};
@@ -43,7 +44,8 @@ impl BucketOutput {
         groups: &[u32],
     ) -> Result<CommitMarker> {
         let bucket = groups[0] >> self.partition_bits;
-        let mut writer = FragmentWriter::new(stores, &self.target, types::schema(&self.columns), ROW_GROUP_BYTES);
+        let evaluator = Box::new(SqlConstraintEvaluator::new(stores));
+        let mut writer = FragmentWriter::new(stores, &self.target, types::schema(&self.columns), ROW_GROUP_BYTES, evaluator);
         for group in groups {
             let mut has_flushed = false;
             let mut last_rows = match buffer.take_bucket(*group)? {

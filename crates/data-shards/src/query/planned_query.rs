@@ -8,9 +8,9 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
-use sheaf_data_formats::lake::delta::history::read_history;
 use sheaf_data_formats::pinned;
 use sheaf_data_formats::read_options::{self, LEGACY_CSV_RULES_WARNING};
+use sheaf_data_formats::table::versions::read_history;
 use sheaf_data_formats::table::{self, OpenTable};
 use sheaf_data_storage::error::DataError;
 use sheaf_sql_core::deadline;
@@ -88,7 +88,7 @@ impl AdhocQueryPlan {
         let result_use = if uses_row_counts {
             QueryResultUse::Shown { row_limit: request.row_limit, need: &need }
         } else {
-            QueryResultUse::AllFiles
+            QueryResultUse::Written
         };
         let pruning_query = PruningQuery {
             sql: &statement,
@@ -145,11 +145,11 @@ impl AdhocQueryPlan {
         limit: Option<usize>,
         path: &str,
     ) -> Result<Self, DataError> {
-        let location = execution.stores.canonical(&table.path)?;
-        let commits = read_history(&execution.stores, &location, limit.unwrap_or(usize::MAX)).await?;
-        let commits = commits.ok_or_else(|| not_delta_error(&table.name, path))?;
+        let commits = read_history(&execution.stores, table, limit.unwrap_or(usize::MAX), path).await?;
+        let (commits, has_ordered_versions) = commits.ok_or_else(|| not_delta_error(&table.name, path))?;
         let tables = [to_memory_table(&table.name, commits).map_err(|e| to_data_error(&e))?];
-        let statement = SqlQuery::plain(format!("{} ORDER BY version DESC", frontend::select_all_sql(&table.name)));
+        let key = if has_ordered_versions { "version" } else { "\"timestamp\"" };
+        let statement = SqlQuery::plain(format!("{} ORDER BY {key} DESC", frontend::select_all_sql(&table.name)));
         let query = frontend::plan_ad_hoc_query(session, &tables, &[], &statement, &request.params, request.now_ns, path).await?;
         let logical = deadline::optimize(session, &with_limit(&query, request.row_limit)?).map_err(|e| to_data_error(&e))?;
         Ok(Self { tables: Vec::new(), query, logical })

@@ -11,7 +11,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::hdfs::HdfsStore;
 use super::s3_copy::PartCopier;
+use super::vended::VendedCredentials;
 
 /// An object store backend, which is selected by the URL scheme of a location.
 pub(super) struct StoreBackend {
@@ -37,6 +39,10 @@ pub(super) struct BucketClient {
     pub(super) uploads: Option<Arc<dyn MultipartStore>>,
     /// The copier of parts, if the store has one.
     pub(super) copier: Option<Arc<PartCopier>>,
+    /// The same client for HDFS, which renames files instead.
+    pub(super) hdfs: Option<Arc<HdfsStore>>,
+    /// The keys of the bucket, if catalogs vend them.
+    pub(super) vended: Option<Arc<VendedCredentials>>,
     /// Whether the store has been seen to refuse a conditional write.
     pub(super) has_conditional_writes: Arc<AtomicBool>,
 }
@@ -44,7 +50,11 @@ pub(super) struct BucketClient {
 impl BucketClient {
     pub(super) fn new(store: impl ObjectStore + MultipartStore) -> Self {
         let store = Arc::new(store);
-        Self { objects: store.clone(), uploads: Some(store), copier: None, has_conditional_writes: Arc::default() }
+        Self { uploads: Some(store.clone()), ..Self::without_uploads(store) }
+    }
+
+    pub(super) fn without_uploads(objects: Arc<dyn ObjectStore>) -> Self {
+        Self { objects, uploads: None, copier: None, hdfs: None, vended: None, has_conditional_writes: Arc::default() }
     }
 }
 
@@ -73,6 +83,12 @@ impl StoreSettings {
     /// Returns settings that take the credentials from the environment.
     pub(super) fn from_environment() -> Self {
         Self(BTreeMap::from([("credentials".to_owned(), Value::from("environment"))]))
+    }
+
+    /// Returns the other settings, if `credentials` is `catalog`.
+    pub(super) fn without_catalog_credentials(&self) -> Option<Self> {
+        let mut others = self.0.clone();
+        (others.remove("credentials")? == "catalog").then_some(Self(others))
     }
 
     /// Deserializes the settings into a backend's type. The error for an unknown key names it.

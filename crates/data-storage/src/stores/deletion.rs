@@ -34,7 +34,11 @@ impl StoreRegistry {
         }
         let locations = self.list(directory).await?;
         let count = locations.len();
-        self.delete_all(locations).await.map(|()| count)
+        let Some(hdfs) = self.find_bucket(directory).and_then(|bucket| bucket.client.hdfs.as_ref()) else {
+            return self.delete_all(locations).await.map(|()| count);
+        };
+        self.check_write_fence(directory).await?;
+        hdfs.remove_tree(&self.resolve(directory)?.1).await.map(|()| count).map_err(|e| DataError::store("delete", directory, e))
     }
 
     /// Deletes objects in any order. One request deletes many objects of a bucket. Missing objects are not an error.

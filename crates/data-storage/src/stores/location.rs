@@ -6,7 +6,7 @@ use url::{Position, Url};
 
 use super::azure;
 use super::backends::StoreBackend;
-use crate::stores::{gcs, s3, web};
+use crate::stores::{gcs, hdfs, s3, web};
 
 /// A parsed location in a remote store.
 pub(super) struct RemoteLocation {
@@ -38,7 +38,13 @@ pub(super) fn parse(location: &str) -> Result<RemoteLocation, String> {
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
     let converted = (backend.scheme == azure::BACKEND.scheme).then(|| azure::convert_hadoop_authority(bucket)).flatten();
     let bucket = converted.as_deref().unwrap_or(bucket);
-    let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
+    let is_hdfs = backend.scheme == hdfs::BACKEND.scheme;
+    let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_') || (is_hdfs && c == ':');
+    if is_hdfs && bucket.is_empty() {
+        return Err(
+            "an HDFS location must name its file system; write hdfs://NAMESERVICE/PATH or hdfs://HOST:PORT/PATH".to_owned()
+        );
+    }
     if bucket.is_empty() || !bucket.chars().all(is_valid_char) {
         return Err(format!("`{bucket}` is not a valid bucket name; expected {}://BUCKET/PATH", backend.scheme));
     }
@@ -83,7 +89,8 @@ pub fn canonical_location(sibling: &str, path: &Path) -> String {
 }
 
 /// All backends.
-pub(super) static BACKENDS: [&StoreBackend; 5] = [&s3::BACKEND, &gcs::BACKEND, &azure::BACKEND, &web::HTTPS, &web::HTTP];
+pub(super) static BACKENDS: [&StoreBackend; 6] =
+    [&s3::BACKEND, &gcs::BACKEND, &azure::BACKEND, &hdfs::BACKEND, &web::HTTPS, &web::HTTP];
 
 /// Returns the backend for a URL scheme.
 pub(super) fn backend_for_scheme(scheme: &str) -> Option<&'static StoreBackend> {
@@ -105,6 +112,7 @@ mod tests {
             ("s3://bucket/a/b.csv", "s3://bucket/a/b.csv"),
             ("s3a://bucket/a/", "s3://bucket/a"),
             ("gcs://bucket/a b", "gs://bucket/a b"),
+            ("hdfs://node-1:8020/a/", "hdfs://node-1:8020/a"),
             ("az://box", "az://box/"),
             ("abfss://box@mine.dfs.core.windows.net/a/b.csv", "az://box.mine/a/b.csv"),
             ("wasbs://box@mine.blob.core.windows.net/a", "az://box.mine/a"),
@@ -119,7 +127,8 @@ mod tests {
     #[test]
     fn invalid_locations_are_rejected_with_a_reason() {
         for (location, expected) in [
-            ("hdfs://n/x", "hdfs:// is not supported; use a path, file://, s3://"),
+            ("ftp://n/x", "ftp:// is not supported; use a path, file://, s3://"),
+            ("hdfs:///x", "must name its file system"),
             ("s3:///x", "is not a valid bucket name"),
             ("s3://me@bucket/x", "is not a valid bucket name"),
             ("https://me:secret@host/x", "must not contain a user name"),

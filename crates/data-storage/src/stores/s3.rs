@@ -12,6 +12,7 @@ use super::backends::{BucketClient, CredentialSource, EnvLookup, OpenStoreResult
 use super::retry::{RetryingConnector, continuation_config};
 use super::s3_copy::PartCopier;
 use super::unsigned::UnsignedConnector;
+use super::vended::{VendedConnector, VendedCredentials};
 
 pub(super) static BACKEND: StoreBackend = StoreBackend { scheme: "s3", scheme_aliases: &["s3a", "s3n"], is_web: false, open };
 
@@ -50,6 +51,9 @@ const ROLE_ENV_VARS: [&str; 9] = [
 ];
 
 fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    if let Some(own_settings) = store_settings.without_catalog_credentials() {
+        return open_with_vended_keys(bucket, own_settings.parse_as()?, environment);
+    }
     let builder = configure_builder(bucket, store_settings.parse_as()?, environment)?;
     let store = builder.clone().build().map_err(|e| e.to_string())?;
     let read = |key| builder.get_config_value(&key);
@@ -70,6 +74,26 @@ fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>
         client: OnceLock::new(),
     };
     Ok(BucketClient { copier: Some(Arc::new(copier)), ..BucketClient::new(store) })
+}
+
+/// Opens a bucket whose requests are signed with the keys that catalogs vend for their tables.
+fn open_with_vended_keys(bucket: &str, settings: S3Settings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    if settings.access_key.is_some() || settings.profile.is_some() {
+        return Err("access keys, `credentials` and `profile` are mutually exclusive; set only one".to_owned());
+    }
+    let is_virtual_hosted = settings.virtual_hosted;
+    let builder = configure_builder(bucket, settings, environment)?;
+    let credentials = Arc::<VendedCredentials>::default();
+    let connector = VendedConnector {
+        connector: RetryingConnector::new(environment)?,
+        credentials: Arc::clone(&credentials),
+        bucket: bucket.to_owned(),
+        region: builder.get_config_value(&AmazonS3ConfigKey::Region).unwrap_or_default(),
+        is_virtual_hosted,
+    };
+    // The URL of a request that deletes many objects does not tell which keys it needs.
+    let store = builder.with_http_connector(connector).with_disable_bulk_delete(true).build().map_err(|e| e.to_string())?;
+    Ok(BucketClient { vended: Some(credentials), ..BucketClient::new(store) })
 }
 
 /// Opens a bucket with a client whose credentials can also sign requests to other AWS services.

@@ -1,7 +1,8 @@
 //! Multipart uploads of files and large objects.
 //!
 //! An upload can stay *pending*: its parts are in the store, but the object appears only when some process completes the
-//! upload. Output commits use this to publish files without copying them, as Hadoop's S3A committers do.
+//! upload. Output commits use this to publish files without copying them, as Hadoop's S3A committers do. In HDFS, a
+//! pending upload is a hidden file, which is renamed.
 
 use std::io::Cursor;
 use std::path::Path as FsPath;
@@ -17,7 +18,9 @@ use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 use sheaf_errors::DiagnosticCode;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio_util::io::InspectReader;
 
+use super::hdfs::locate_pending;
 use super::{StoreRegistry, azure, bucket_root, is_remote};
 use crate::error::DataError;
 use crate::{durable, sandbox};
@@ -76,20 +79,29 @@ impl StoreRegistry {
     }
 
     /// Writes the contents of `reader` as an object. A local one is not synced, so it must be intermediate data.
-    pub(super) async fn put_in_parts(&self, location: &str, mut reader: impl AsyncRead + Unpin) -> Result<(), DataError> {
-        if !is_remote(location) {
-            let (store, path) = self.resolve(location)?;
-            let mut writer = BufWriter::with_capacity(store, path, UPLOAD_PART_BYTES).with_max_concurrency(MAX_CONCURRENT_PARTS);
-            let copy = async {
-                // Each read of a file is a call on a blocking thread, so the default of 8 KiB would be slow.
-                tokio::io::copy_buf(&mut BufReader::with_capacity(FILE_READ_BYTES, &mut reader), &mut writer).await?;
-                writer.shutdown().await
-            };
-            return copy.await.map_err(|e| DataError::store("write", location, sandbox::local_store_error(e)));
+    pub(super) async fn put_in_parts(&self, location: &str, reader: impl AsyncRead + Unpin) -> Result<(), DataError> {
+        if !is_remote(location) || self.renames_uploads(location) {
+            return self.put_in_sequence(location, reader).await;
         }
         let id = self.start_upload(location).await?;
         let upload = self.upload_parts(location, &id, reader).await;
         self.end_upload(location, &id, upload).await
+    }
+
+    /// Writes the contents of `reader` to a file system.
+    async fn put_in_sequence(&self, location: &str, mut reader: impl AsyncRead + Unpin) -> Result<(), DataError> {
+        let (store, path) = self.resolve(location)?;
+        let mut writer = BufWriter::with_capacity(store, path, UPLOAD_PART_BYTES).with_max_concurrency(MAX_CONCURRENT_PARTS);
+        let copy = async {
+            // Each read of a file is a call on a blocking thread, so the default of 8 KiB would be slow.
+            tokio::io::copy_buf(&mut BufReader::with_capacity(FILE_READ_BYTES, &mut reader), &mut writer).await?;
+            writer.shutdown().await
+        };
+        copy.await.map_err(|e| DataError::store("write", location, sandbox::local_store_error(e)))
+    }
+
+    fn renames_uploads(&self, location: &str) -> bool {
+        self.find_bucket(location).is_some_and(|bucket| bucket.client.hdfs.is_some())
     }
 
     /// Completes an upload that has got its parts, and aborts it after any failure.
@@ -116,6 +128,9 @@ impl StoreRegistry {
 
     /// Starts a multipart upload, and returns its ID. Its parts are billed until it is completed or aborted.
     pub async fn start_upload(&self, location: &str) -> Result<String, DataError> {
+        if self.renames_uploads(location) {
+            return self.resolve(location).map(|_| ulid::Ulid::generate().to_string());
+        }
         let (client, path) = self.resolve_upload(location)?;
         self.check_write_fence(location).await?;
         self.meter().scope(client.create_multipart(&path)).await.map_err(|e| DataError::store("write", location, e))
@@ -128,6 +143,15 @@ impl StoreRegistry {
         id: &str,
         mut reader: impl AsyncRead + Unpin,
     ) -> Result<StagedUpload, DataError> {
+        if self.renames_uploads(location) {
+            let (mut bytes, mut hasher) = (0, crc32fast::Hasher::new());
+            let observed = InspectReader::new(reader, |content| {
+                bytes += content.len() as u64;
+                hasher.update(content);
+            });
+            self.put_in_sequence(&locate_pending(location, id), observed).await?;
+            return Ok(StagedUpload { id: id.to_owned(), parts: Vec::new(), bytes, crc32: hasher.finalize() });
+        }
         let (client, path) = &self.resolve_upload(location)?;
         let id = &id.to_owned();
         let put_part = |index: usize, part: Bytes| async move {
@@ -156,6 +180,11 @@ impl StoreRegistry {
     /// Completes an upload, which atomically replaces any existing object. After an error, it may still have been
     /// completed.
     pub async fn complete_upload(&self, location: &str, upload: &StagedUpload) -> Result<(), DataError> {
+        if self.renames_uploads(location) {
+            let (store, path) = self.resolve(location)?;
+            let (_, pending) = self.resolve(&locate_pending(location, &upload.id))?;
+            return store.rename(&pending, &path).await.map_err(|e| DataError::store("write", location, e));
+        }
         let (client, path) = self.resolve_upload(location)?;
         self.check_write_fence(location).await?;
         let parts = upload.parts.iter().map(|part| PartId { content_id: part.clone() }).collect();
@@ -168,6 +197,9 @@ impl StoreRegistry {
 
     /// Discards the parts of an upload, unless it has been completed. Azure cannot do this, and discards them after a week.
     pub async fn abort_upload(&self, location: &str, id: &str) -> Result<(), DataError> {
+        if self.renames_uploads(location) {
+            return self.delete(&locate_pending(location, id)).await;
+        }
         let (client, path) = self.resolve_upload(location)?;
         self.check_write_fence(location).await?;
         match self.meter().scope(client.abort_multipart(&path, &id.to_owned())).await {

@@ -54,12 +54,7 @@ fn open(scheme: &str, server: &str, store_settings: &StoreSettings, environment:
         .with_client_options(options)
         .with_http_connector(SameOriginConnector(RetryingConnector::new(environment)?))
         .build();
-    Ok(BucketClient {
-        objects: Arc::new(WebStore(store.map_err(|e| e.to_string())?)),
-        uploads: None,
-        copier: None,
-        has_conditional_writes: Arc::default(),
-    })
+    Ok(BucketClient::without_uploads(Arc::new(WebStore(store.map_err(|e| e.to_string())?))))
 }
 
 /// An HTTP connector whose clients follow only same-origin redirects, because the allow list covers only the configured

@@ -169,7 +169,7 @@ pub async fn plan(
     plan_request(&PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: false }, true).await
 }
 
-/// Plans a query like [`plan`], but without bundles, for callers that need each column separately.
+/// Plans a query like [`plan_ad_hoc_query`], but without bundles, for callers that need each column separately.
 pub(crate) async fn plan_without_bundles(
     session: &SessionContext,
     tables: &[SqlTable],
@@ -180,7 +180,7 @@ pub(crate) async fn plan_without_bundles(
     path: &str,
 ) -> Result<PlannedQuery, JobError> {
     plan_request(
-        &PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: false },
+        &PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: true },
         /* may_bundle */ false,
     )
     .await

@@ -1,4 +1,4 @@
-//! Partition filters: evaluates SQL predicates on partition values, for pruning, `replace_where` and conflict detection.
+//! Partition filters: evaluates SQL predicates on partition values, for pruning, `replace_where` and `OPTIMIZE`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,18 +11,17 @@ use datafusion::datasource::MemTable;
 use datafusion::physical_plan::collect;
 use futures::future::BoxFuture;
 use sheaf_data_formats::lake::write_scope::PartitionFilter;
-use sheaf_data_formats::types::{self, ColumnSpec};
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{ErrorKind, JobError};
 use sheaf_sql_spec::SqlQuery;
 use sheaf_table_spec::JobParam;
 
-use crate::frontend::partition_predicates::{FILE_INDEX_COLUMN, find_table_mentions};
-use crate::frontend::{self, SqlTable, SqlView};
+use crate::frontend::partition_predicates::FILE_INDEX_COLUMN;
+use crate::frontend::{self, SqlTable};
 use crate::predicate;
 use crate::session::create_session;
 
-/// The partitions of a table that some SQL selects.
+/// The partitions of a table that satisfy a predicate, which may use no other columns.
 #[derive(Debug)]
 pub struct SqlPartitionFilter {
     /// The stores of the session, which reads no file.
@@ -33,27 +32,13 @@ pub struct SqlPartitionFilter {
     pub now_ns: i64,
     /// The name of the table in the SQL.
     pub table: String,
-    /// The SQL.
-    pub selection: PartitionSelection,
-}
-
-/// The SQL of a filter.
-#[derive(Debug)]
-pub enum PartitionSelection {
-    /// Exactly the partitions that satisfy a predicate, which may use no other columns.
-    Satisfying(SqlQuery),
-    /// At least the partitions that a query reads, directly or through these views.
-    ReadBy(SqlQuery, Vec<SqlView>),
+    /// The predicate.
+    pub condition: SqlQuery,
 }
 
 impl PartitionFilter for SqlPartitionFilter {
     fn select(&self, partitions: RecordBatch) -> BoxFuture<'_, Result<BTreeSet<u64>, JobError>> {
-        Box::pin(async move {
-            match &self.selection {
-                PartitionSelection::Satisfying(condition) => self.select_satisfying(&partitions, condition).await,
-                PartitionSelection::ReadBy(query, views) => Ok(self.select_read(&partitions, query, views).await),
-            }
-        })
+        Box::pin(async move { self.select_satisfying(&partitions, &self.condition).await })
     }
 }
 
@@ -74,39 +59,6 @@ impl SqlPartitionFilter {
                 .with_kind(error.kind.clone())
             },
         )
-    }
-
-    async fn select_read(&self, partitions: &RecordBatch, query: &SqlQuery, views: &[SqlView]) -> BTreeSet<u64> {
-        let fields = partitions.schema_ref().fields();
-        let columns: Vec<_> =
-            fields.iter().map(|field| ColumnSpec::new(field.name().clone(), types::name(field.data_type()))).collect();
-        let all: BTreeSet<u64> = (0..partitions.num_rows() as u64).collect();
-        let Some(mentions) = find_table_mentions(&self.table, &columns, /* has_fixed_schema */ true, views, query) else {
-            return all;
-        };
-
-        let mut selected = BTreeSet::new();
-        for mention in mentions {
-            let mut candidates = all.clone();
-            for probe in mention.probes {
-                // A predicate that needs another column, or that fails, excludes nothing.
-                if let Ok(matching) = run_probe(
-                    &self.stores,
-                    &self.table,
-                    partitions,
-                    &probe,
-                    &self.params,
-                    self.now_ns,
-                    /* is_pruning */ true,
-                )
-                .await
-                {
-                    candidates.retain(|index| matching.contains(index));
-                }
-            }
-            selected.extend(candidates);
-        }
-        selected
     }
 }
 

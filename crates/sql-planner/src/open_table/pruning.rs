@@ -15,7 +15,10 @@ use datafusion::catalog::TableProvider;
 use datafusion::datasource::MemTable;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, TryCast};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
+use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
+use sheaf_data_formats::database::query::is_database_table;
+use sheaf_data_formats::database::scan::DatabaseScan;
 use sheaf_data_formats::database::scope::resolve_extract;
 use sheaf_data_formats::formats::file_format;
 use sheaf_data_formats::inference::schema_workers::InferenceContext;
@@ -38,6 +41,7 @@ use sheaf_table_spec::{JobParam, TableFormat, TableSpec};
 use crate::execution_context::ExecutionContext;
 use crate::frontend::partition_predicates::{self, FILE_INDEX_COLUMN, TableMention};
 use crate::frontend::{self, SqlTable, SqlView};
+use crate::open_table::database_scan::{find_scans, to_recording_table};
 use crate::open_table::open_once;
 use crate::open_table::partition_filter::run_probe;
 use crate::open_table::row_need::RowNeed;
@@ -74,6 +78,8 @@ pub struct PruningQuery<'q> {
 pub enum QueryResultUse<'q> {
     /// The tables must have the files of all matching rows, as those of a job do.
     AllFiles,
+    /// Likewise, but nothing else reads the tables, so those of databases need only the columns and rows that the query reads.
+    Written,
     /// The caller shows at most `row_limit` rows. If a table sets `need`, the caller must call [`super::adapt_to_need`].
     Shown {
         /// The number of rows that are shown.
@@ -97,9 +103,16 @@ pub fn open_for_query<'a>(
         let execution = &ExecutionContext { stores: execution.stores.with_read_cache(), ..execution.clone() };
         let tables = pin_aliases(&execution.stores, tables).await?;
         let (mut open_tables, mut pruned_tables) = (NamedTables::new(), Vec::new());
+        let extract = async |table: &TableSpec, scan| {
+            resolve_extract(execution.extracts.as_deref(), execution.inference(), table, scan, query.params, query.now_ns).await
+        };
+        // These are first opened without rows.
+        let mut database_tables = BTreeSet::new();
         for table in &tables {
-            let extract =
-                resolve_extract(execution.extracts.as_deref(), execution.inference(), table, query.params, query.now_ns).await?;
+            let is_read_elsewhere = table.keep || matches!(query.result_use, QueryResultUse::AllFiles);
+            let is_deferred = !is_read_elsewhere && table.path.is_empty() && is_database_table(&execution.stores, table);
+            database_tables.extend(is_deferred.then_some(open_tables.len()));
+            let extract = extract(table, is_deferred.then(DatabaseScan::default)).await?;
             let table = extract.as_ref().unwrap_or(table);
             let pruner = FilePruner::for_table(table, query);
             let (opened, skipped) = open_once(execution, table, pruner.as_ref()).await?;
@@ -120,6 +133,14 @@ pub fn open_for_query<'a>(
                 *table = super::open_table(execution.inference(), &tables[index]).await?;
             }
         }
+        if !database_tables.is_empty() {
+            let mut scans = query.plan_database_scans(execution, &open_tables, &database_tables).await.unwrap_or_default();
+            for index in database_tables {
+                let (name, table) = &mut open_tables[index];
+                let extract = extract(&tables[index], scans.remove(name)).await?;
+                *table = open_once(execution, extract.as_ref().unwrap_or(&tables[index]), None).await?.0;
+            }
+        }
         let uses_spark = frontend::spark::is_used(query.views, query.sql);
         for column in open_tables.iter_mut().flat_map(|(_, table)| &mut table.columns) {
             column.choose_list_width(uses_spark);
@@ -129,6 +150,34 @@ pub fn open_for_query<'a>(
 }
 
 impl PruningQuery<'_> {
+    fn create_session(&self, execution: &ExecutionContext) -> Option<SessionContext> {
+        let session = frontend::with_python_functions(&execution.create_session(self.now_ns), self.functions).ok()?;
+        with_model_functions(&session, self.sql_models, &execution.models).ok()
+    }
+
+    /// Returns the needed parts of the database tables with these indexes. If the query does not plan, they are read in full,
+    /// because the cause may be a column of an unsupported type.
+    async fn plan_database_scans(
+        &self,
+        execution: &ExecutionContext,
+        open_tables: &[(String, OpenTable)],
+        database_tables: &BTreeSet<usize>,
+    ) -> Option<BTreeMap<String, DatabaseScan>> {
+        let to_sql_table = |(index, (name, table)): (usize, &(String, OpenTable))| match database_tables.contains(&index) {
+            true => to_recording_table(name, &table.columns),
+            false => SqlTable { name: name.clone(), schema: planning_schema(&table.columns), provider: None },
+        };
+        let tables: Vec<_> = open_tables.iter().enumerate().map(to_sql_table).collect();
+        let session = self.create_session(execution)?;
+        let query =
+            frontend::plan_without_bundles(&session, &tables, self.views, self.sql, self.params, self.now_ns, "").await.ok()?;
+        let mut plan = LogicalPlanBuilder::from(query.plan.clone());
+        if let QueryResultUse::Shown { row_limit: Some(rows), .. } = self.result_use {
+            plan = plan.limit(0, usize::try_from(rows).ok()).ok()?;
+        }
+        find_scans(&query.plan, &deadline::optimize(&session, &plan.build().ok()?).ok()?).ok()
+    }
+
     /// Returns whether the query plans over these schemas without errors or warnings. A warning, such as one about
     /// integer division, might not apply to the types of all files.
     async fn plans_cleanly(&self, execution: &ExecutionContext, open_tables: &[(String, OpenTable)]) -> bool {
@@ -136,10 +185,7 @@ impl PruningQuery<'_> {
         for (name, table) in open_tables {
             schema_only_tables.push(SqlTable { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
         }
-        let Ok(session) = frontend::with_python_functions(&execution.create_session(self.now_ns), self.functions) else {
-            return false;
-        };
-        let Ok(session) = with_model_functions(&session, self.sql_models, &execution.models) else { return false };
+        let Some(session) = self.create_session(execution) else { return false };
         frontend::require_exact_names(&session);
         let planned =
             frontend::plan_ad_hoc_query(&session, &schema_only_tables, self.views, self.sql, self.params, self.now_ns, "").await;
@@ -216,8 +262,8 @@ fn preserves_order(from: &DataType, to: &DataType) -> bool {
 
 /// Selects the files of one table by the predicates of a query.
 pub(super) struct FilePruner<'q> {
-    name: &'q str,
-    query: &'q PruningQuery<'q>,
+    pub(super) name: &'q str,
+    pub(super) query: &'q PruningQuery<'q>,
 }
 
 impl<'q> FilePruner<'q> {
@@ -245,6 +291,22 @@ impl<'q> FilePruner<'q> {
         if file_count < 2 {
             return None;
         }
+        let mut needed_files = self.find_matching_files(stores, partitions, snapshot).await?;
+        // Keep one file even if none matches, because the schema is read from it.
+        if needed_files.is_empty() {
+            needed_files.insert(0);
+        }
+        (needed_files.len() < file_count).then_some(needed_files)
+    }
+
+    /// Returns the indexes of the files that may have a row for some reference to the table, or `None` if one is not filtered.
+    pub(super) async fn find_matching_files(
+        &self,
+        stores: &StoreRegistry,
+        partitions: &TablePartitions,
+        snapshot: Option<&TableSnapshot>,
+    ) -> Option<BTreeSet<u64>> {
+        let file_count = snapshot.map_or(partitions.values.len(), |snapshot| snapshot.files.len());
         let columns = [snapshot.map(TableSnapshot::stored_columns).unwrap_or_default(), partitions.columns.clone()].concat();
         let mentions =
             partition_predicates::find_table_mentions(self.name, &columns, snapshot.is_some(), self.query.views, self.query.sql)?;
@@ -279,11 +341,7 @@ impl<'q> FilePruner<'q> {
             }
             needed_files.extend(candidates);
         }
-        // Keep one file even if none matches, because the schema is read from it.
-        if needed_files.is_empty() {
-            needed_files.insert(0);
-        }
-        (needed_files.len() < file_count).then_some(needed_files)
+        Some(needed_files)
     }
 
     /// Returns the required part of the table, if the query reads no other table and is a plain count or limit.

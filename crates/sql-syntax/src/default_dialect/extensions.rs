@@ -290,6 +290,22 @@ impl ExtendedDialect {
         };
         Some(parsed.inspect(|_| parser.finish_extension(key)))
     }
+
+    /// Parses the arguments of `table_changes`, whose parentheses sqlparser reads.
+    fn parse_change_arguments(&self, inner: &mut SqlParser<'_>) -> Option<SqlResult<Expr>> {
+        let is_called =
+            matches!(&inner.get_previous_token().token, Token::Word(word) if word.value.eq_ignore_ascii_case("table_changes"));
+        if !is_called || inner.get_current_token().token != Token::LParen {
+            return None;
+        }
+        let stand_in = Expr::Identifier(Ident::with_span(inner.peek_token_ref().span, "table_changes"));
+        let mut parser = self.open(inner);
+        let key = parser.position;
+        parser.position = key.checked_sub(2)?;
+        let parsed = parser.marked(NodeKind::Table, Parser::change_table);
+        parser.position -= 1;
+        Some(parsed.map(|()| stand_in).inspect(|_| parser.finish_extension(key)))
+    }
 }
 
 /// Implements the flags that [`GenericDialect`] overrides. The exception is `supports_aliased_function_args`, because only a
@@ -308,7 +324,8 @@ impl Dialect for ExtendedDialect {
         if self.budget.get() == 0 {
             return Some(Err(ParserError::RecursionLimitExceeded));
         }
-        Some(self.parse_model_syntax(inner)?.map_err(|error| ParserError::ParserError(error.message)))
+        let parsed = self.parse_change_arguments(inner).or_else(|| self.parse_model_syntax(inner))?;
+        Some(parsed.map_err(|error| ParserError::ParserError(error.message)))
     }
 
     /// Reads a time travel clause. sqlparser has consumed its first word as the table's alias, which is its placeholder.

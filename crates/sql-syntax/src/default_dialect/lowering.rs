@@ -260,7 +260,11 @@ impl TreeBuilder<'_> {
             match args {
                 None => self.nodes.push(join_parts(NodeKind::TableName, parts)),
                 Some(_) if is_model_table => {}
-                Some(_) => self.nodes.extend(parts),
+                Some(_) => {
+                    let is_change_table = parts.last().is_some_and(|name| name.name().eq_ignore_ascii_case("table_changes"));
+                    let call = self.nodes.pop_if(|last| is_change_table && last.kind == NodeKind::Table);
+                    self.nodes.extend(call.map_or(parts, |call| call.children));
+                }
             }
         }
         if let T::NestedJoin { table_with_joins, .. } = table {

@@ -4,14 +4,22 @@
 
 use sheaf_errors::ErrorCode;
 use sheaf_sql_spec::error::{SqlError, SqlResult};
+use sheaf_sql_spec::scanner::{LexemeKind, scan};
+use sheaf_table_spec::SqlDialect;
 
 use super::{DialectRule, Grammar, Parser, TokenKind};
 use crate::tree::{NodeKind, SyntaxNode};
+
+/// The first name of the [`NodeKind::Version`] that has the versions in `table_changes`.
+pub(crate) const CHANGES: &str = "changes";
 
 /// Rejects the macros in a query that is about to be planned, which would ignore them.
 pub(crate) fn check_expanded<'a>(nodes: impl IntoIterator<Item = &'a SyntaxNode>) -> SqlResult<()> {
     for node in nodes.into_iter().flat_map(SyntaxNode::descendants) {
         let (feature, hint) = match node.kind {
+            NodeKind::Version if node.names[0] == CHANGES => {
+                ("table_changes".to_owned(), "call it in the FROM clause of a query")
+            }
             NodeKind::Version => ("AS OF".to_owned(), "write it directly after the name of a table in a query"),
             NodeKind::ModelTable => (format!("ML.{}", node.name().to_uppercase()), "call it in a query"),
             _ => continue,
@@ -20,6 +28,16 @@ pub(crate) fn check_expanded<'a>(nodes: impl IntoIterator<Item = &'a SyntaxNode>
         return Err(error.with_code(ErrorCode::SyntaxError).at(node.span.start));
     }
     Ok(())
+}
+
+/// Returns the parts of a table's name in a string: as they are written, and in lower case unless they are quoted.
+fn split_name(name: &str) -> (Vec<String>, Vec<String>) {
+    let parts = scan(name, SqlDialect::Spark).filter(|lexeme| lexeme.text != ".");
+    let read_part = |kind, text: &str| match text.get(1..text.len().saturating_sub(1)) {
+        Some(inner) if kind == LexemeKind::Quoted => (inner.to_owned(), inner.to_owned()),
+        _ => (text.to_owned(), text.to_lowercase()),
+    };
+    parts.map(|lexeme| read_part(lexeme.kind, lexeme.text)).unzip()
 }
 
 impl<G: Grammar> Parser<'_, G> {
@@ -40,6 +58,43 @@ impl<G: Grammar> Parser<'_, G> {
         let zone = self.token(0).settings.local_zone();
         let names: Vec<String> = [unit].into_iter().chain(zone).map(str::to_owned).collect();
         self.apply(DialectRule::Expression)?;
+        self.mark(first, NodeKind::Version, &names);
+        Ok(())
+    }
+
+    /// Returns whether the next tokens call `table_changes`.
+    pub fn is_at_change_table(&self) -> bool {
+        self.is_at("table_changes (")
+    }
+
+    /// Parses `table_changes(table, start [, end])` as the function's name, a table's name and a version clause.
+    pub fn change_table(&mut self) -> SqlResult<()> {
+        self.marked_identifier(NodeKind::NamePart)?;
+        self.expect("(")?;
+        let first = self.position;
+        let parts = if let TokenKind::String(name) = self.peek(0).clone() {
+            let (written, normalized) = split_name(&name);
+            self.position += 1;
+            self.mark(first, NodeKind::NamePart, &[normalized.join(".")]);
+            written
+        } else {
+            let mut parts = vec![self.marked_identifier(NodeKind::NamePart)?];
+            while self.eat(".") {
+                parts.push(self.marked_identifier(NodeKind::NamePart)?);
+            }
+            parts
+        };
+        self.mark(first, NodeKind::TableName, &parts);
+
+        let first = self.position;
+        let zone = self.token(0).settings.local_zone();
+        let names: Vec<String> = [CHANGES].into_iter().chain(zone).map(str::to_owned).collect();
+        self.expect(",")?;
+        self.apply(DialectRule::Expression)?;
+        if self.eat(",") {
+            self.apply(DialectRule::Expression)?;
+        }
+        self.expect(")")?;
         self.mark(first, NodeKind::Version, &names);
         Ok(())
     }

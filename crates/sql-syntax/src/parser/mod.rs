@@ -2,7 +2,7 @@
 //!
 //! The rules of statements are generic over a [`Grammar`], which supplies those that differ between the dialects.
 
-mod macros;
+pub(crate) mod macros;
 mod token;
 
 use std::rc::Rc;

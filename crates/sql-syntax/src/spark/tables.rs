@@ -74,6 +74,9 @@ impl Parser<'_> {
             TableSource::Joined(Box::new(tables))
         } else if self.eat("values") {
             TableSource::Values(self.marked(NodeKind::Values, |parser| parser.list(Self::expression))?)
+        } else if self.is_at_change_table() {
+            self.change_table()?;
+            TableSource::Function(Box::default())
         } else if self.is_at_model_table() {
             self.model_table()?;
             TableSource::Function(Box::default())

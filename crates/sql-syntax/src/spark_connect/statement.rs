@@ -155,6 +155,7 @@ fn classify(statement: CatalogStatement) -> SessionAction {
         }
         CatalogStatement::Change(change) => SessionAction::Write { name: change.table, query: None },
         CatalogStatement::Maintain(name, _) => SessionAction::Write { name, query: None },
+        CatalogStatement::RenameTable(name, _) => SessionAction::Drop { name, is_view: false, may_be_absent: false },
         CatalogStatement::Drop(removal) if removal.kind == ObjectKind::Database => {
             SessionAction::DropDatabase { name: removal.name }
         }

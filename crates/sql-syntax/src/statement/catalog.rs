@@ -28,12 +28,14 @@ pub enum CatalogStatement {
     Grant(GrantStatement),
     /// `INSERT` or `TRUNCATE`.
     Insert(Box<InsertStatement>),
-    /// `MERGE`, `UPDATE`, `DELETE` or `OPTIMIZE`.
+    /// `MERGE`, `UPDATE`, `DELETE`, `OPTIMIZE` or `ALTER TABLE … ADD CONSTRAINT`.
     Change(Box<TableChange>),
     /// `SHOW` or `DESCRIBE`.
     Show(ShowStatement),
     /// A change of the named Delta table that writes no rows.
     Maintain(String, TableMaintenance),
+    /// `ALTER TABLE … RENAME TO`.
+    RenameTable(String, String),
 }
 
 impl CatalogStatement {
@@ -44,7 +46,7 @@ impl CatalogStatement {
             Self::Drop(removal) => (removal.kind != ObjectKind::Database).then_some(&removal.name),
             Self::Insert(insertion) => Some(&insertion.table),
             Self::Change(change) => Some(&change.table),
-            Self::Maintain(name, _) => Some(name),
+            Self::Maintain(name, _) | Self::RenameTable(name, _) => Some(name),
             Self::CreateDatabase(..) | Self::Undrop(..) | Self::RetainDropped(_) | Self::Grant(_) | Self::Show(_) => None,
         }
     }
@@ -55,12 +57,27 @@ impl CatalogStatement {
 pub enum TableMaintenance {
     /// `ALTER TABLE … SET TBLPROPERTIES`, or `UNSET TBLPROPERTIES`, which has no values.
     Properties(BTreeMap<String, Option<String>>),
+    /// `ALTER TABLE` for columns.
+    Columns(ColumnChange),
+    /// `ALTER TABLE … DROP CONSTRAINT`, and whether it has `IF EXISTS`.
+    DropConstraint(String, bool),
     /// `RESTORE … VERSION AS OF`.
     RestoreVersion(i64),
     /// `RESTORE … TIMESTAMP AS OF`.
     RestoreTime(String),
     /// `VACUUM`, with the period after `RETAIN`.
     Vacuum(Option<Duration>),
+}
+
+/// A change of a table's columns. A path is a column followed by the fields of structs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ColumnChange {
+    /// `ADD COLUMNS`, each with the path of its struct, which is empty for a column of the table.
+    Add(Vec<(Vec<String>, ColumnDeclaration)>),
+    /// `RENAME COLUMN`, with the new name of the last part of the path.
+    Rename(Vec<String>, String),
+    /// `DROP COLUMNS`, and whether it has `IF EXISTS`.
+    Drop(Vec<Vec<String>>, bool),
 }
 
 /// The parts that all `CREATE` statements have.
@@ -90,6 +107,8 @@ pub enum ExistingObjectRule {
 pub struct TableDeclaration {
     /// The columns, unless the query or the files define them.
     pub columns: Vec<ColumnDeclaration>,
+    /// The table after `LIKE`.
+    pub like: Option<String>,
     /// `USING`.
     pub format: Option<TableFormat>,
     /// The `OPTIONS` of CSV files.
@@ -104,6 +123,8 @@ pub struct TableDeclaration {
     pub comment: Option<String>,
     /// `TBLPROPERTIES`. Each has a value.
     pub properties: BTreeMap<String, Option<String>>,
+    /// The properties of the table after `LIKE`, once they are known.
+    pub inherited_properties: BTreeMap<String, String>,
     /// The query after `AS`.
     pub query: Option<SqlFragment>,
 }

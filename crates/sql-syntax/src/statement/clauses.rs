@@ -63,13 +63,20 @@ impl<G: Grammar> Parser<'_, G> {
         Ok(self.name_parts()?.join("."))
     }
 
-    /// Parses the name of the existing table on which the statement acts.
-    pub(super) fn target_name(&mut self) -> SqlResult<String> {
+    /// Parses the name of a table that the statement reads.
+    pub(super) fn source_name(&mut self) -> SqlResult<String> {
         let first = self.position;
         let parts = self.name_parts()?;
         self.mark(first, NodeKind::TableName, &parts);
-        self.mark(first, NodeKind::Target, &[]);
         Ok(parts.join("."))
+    }
+
+    /// Parses the name of the existing table on which the statement acts.
+    pub(super) fn target_name(&mut self) -> SqlResult<String> {
+        let first = self.position;
+        let name = self.source_name()?;
+        self.mark(first, NodeKind::Target, &[]);
+        Ok(name)
     }
 
     /// Parses the name of a Delta table, or its path as a string.

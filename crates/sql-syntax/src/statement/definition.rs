@@ -12,7 +12,7 @@ use super::kind::StatementKind;
 use super::session::SessionCommand;
 use crate::parser::{DialectRule, Grammar, Parser};
 
-const CREATE_TABLE_USAGE: &str = "write CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [(column type [NOT NULL], …)] [USING format] \
+const CREATE_TABLE_USAGE: &str = "write CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [(column type [NOT NULL], …) | LIKE table] [USING format] \
      [PARTITIONED BY (column, …)] [LOCATION 'path'] [TBLPROPERTIES (key = value, …)] [AS SELECT …], with either columns or \
      a query";
 
@@ -90,7 +90,9 @@ fn parse_view(parser: &mut Parser<'_, impl Grammar>, target: CreateTarget) -> Sq
 fn parse_table<G: Grammar>(parser: &mut Parser<'_, G>) -> SqlResult<TableDeclaration> {
     let mut table = TableDeclaration::default();
     table.csv.header = G::DIALECT != SqlDialect::Spark;
-    if parser.is_at("(") && !parser.is_at_query() {
+    if parser.eat("like") {
+        table.like = Some(parser.source_name()?);
+    } else if parser.is_at("(") && !parser.is_at_query() {
         table.columns = parser.parenthesized_list(parse_column)?;
     }
     loop {
@@ -107,7 +109,7 @@ fn parse_table<G: Grammar>(parser: &mut Parser<'_, G>) -> SqlResult<TableDeclara
         } else if parser.eat("options") {
             parser.parenthesized_list(|parser| parse_option(parser, &mut table))?;
         } else {
-            let has_query = table.columns.is_empty() && (parser.eat("as") || parser.is_at_query());
+            let has_query = table.columns.is_empty() && table.like.is_none() && (parser.eat("as") || parser.is_at_query());
             table.query = has_query.then(|| parser.final_query(DialectRule::Query)).transpose()?;
             return Ok(table);
         }
@@ -117,6 +119,11 @@ fn parse_table<G: Grammar>(parser: &mut Parser<'_, G>) -> SqlResult<TableDeclara
 /// Parses `name type [NOT NULL] [COMMENT text]`.
 fn parse_column(parser: &mut Parser<'_, impl Grammar>) -> SqlResult<ColumnDeclaration> {
     let name = parser.dotted_name()?;
+    parse_column_type(parser, name)
+}
+
+/// Parses what follows the name of a column.
+pub(super) fn parse_column_type(parser: &mut Parser<'_, impl Grammar>, name: String) -> SqlResult<ColumnDeclaration> {
     let type_sql = parser.fragment(DialectRule::Type)?.text().to_owned();
     let is_required = !parser.eat("null") && parser.eat("not null");
     Ok(ColumnDeclaration { name, type_sql, is_required, comment: parser.text_after("comment")? })
@@ -126,6 +133,12 @@ fn parse_column(parser: &mut Parser<'_, impl Grammar>) -> SqlResult<ColumnDeclar
 fn parse_partition_column(parser: &mut Parser<'_, impl Grammar>, table: &mut TableDeclaration) -> SqlResult<()> {
     if parser.is_any_at(1, ", )") {
         table.partition_by.push(parser.dotted_name()?);
+    } else if parser.is_any_at(1, "(") {
+        // A transform of Iceberg, such as `days(time)`.
+        let start = parser.offset();
+        parser.position += 1;
+        parser.position += parser.skip_group(0);
+        table.partition_by.push(parser.text_since(start).to_owned());
     } else {
         let column = parse_column(parser)?;
         table.partition_by.push(column.name.clone());

@@ -36,6 +36,10 @@ pub struct TableChange {
     pub source_only: Vec<ChangeClause>,
     /// The clauses for the other target rows. `UPDATE` and `DELETE` have one.
     pub target_only: Vec<ChangeClause>,
+    /// The columns after `ZORDER BY`.
+    pub z_order: Vec<String>,
+    /// The name of the constraint that the statement adds, and its condition in Spark's dialect.
+    pub constraint: Option<(String, String)>,
 }
 
 /// The relation after `USING`.
@@ -72,6 +76,24 @@ pub enum ChangeAction {
 }
 
 impl TableChange {
+    /// Returns a statement without clauses.
+    pub(super) fn new(operation: ChangeOperation, table: String, alias: String) -> Self {
+        Self {
+            operation,
+            table,
+            alias,
+            with_clause: None,
+            evolves_schema: false,
+            source: None,
+            condition: None,
+            matched: Vec::new(),
+            source_only: Vec::new(),
+            target_only: Vec::new(),
+            z_order: Vec::new(),
+            constraint: None,
+        }
+    }
+
     /// Checks the rules that the grammar does not express.
     pub(super) fn check(&self) -> SqlResult<()> {
         // Other systems would change the rows behind the CTE, or fail.
@@ -152,7 +174,9 @@ fn usage(operation: ChangeOperation) -> &'static str {
         }
         ChangeOperation::Update => "write UPDATE table SET column = value, … [WHERE condition]; to join another table, use MERGE",
         ChangeOperation::Delete => "write DELETE FROM table [WHERE condition]; to join another table, use MERGE",
-        ChangeOperation::Optimize => "write OPTIMIZE table [WHERE condition]; ZORDER BY is not supported",
+        ChangeOperation::Optimize | ChangeOperation::AddConstraint => {
+            "write OPTIMIZE table [WHERE condition] [ZORDER BY (column, …)]"
+        }
     }
 }
 
@@ -163,7 +187,7 @@ pub(super) fn parse(parser: &mut Parser<'_, impl Grammar>, operation: ChangeOper
     match operation {
         ChangeOperation::Merge | ChangeOperation::Replace => parser.expect("into")?,
         ChangeOperation::Delete => parser.expect("from")?,
-        ChangeOperation::Update | ChangeOperation::Optimize => {}
+        ChangeOperation::Update | ChangeOperation::Optimize | ChangeOperation::AddConstraint => {}
     }
 
     // Without an alias, the last part of the name is one.
@@ -171,27 +195,20 @@ pub(super) fn parse(parser: &mut Parser<'_, impl Grammar>, operation: ChangeOper
     if !parser.eat("as") && (parser.is_end_at(0) || parser.is_any_at(0, "using set where zorder full")) {
         parser.position -= 1;
     }
-    let mut change = TableChange {
-        operation,
-        table,
-        alias: parser.peek_text().to_owned(),
-        with_clause: None,
-        evolves_schema,
-        source: None,
-        condition: None,
-        matched: Vec::new(),
-        source_only: Vec::new(),
-        target_only: Vec::new(),
-    };
+    let mut change = TableChange { evolves_schema, ..TableChange::new(operation, table, parser.peek_text().to_owned()) };
     let alias = parser.identifier()?;
 
     let action = match operation {
         ChangeOperation::Merge | ChangeOperation::Replace => return parse_merge(parser, change, &alias),
         ChangeOperation::Update => Some(parse_assignments(parser, &alias)?),
         ChangeOperation::Delete => Some(ChangeAction::Delete),
-        ChangeOperation::Optimize => None,
+        ChangeOperation::Optimize | ChangeOperation::AddConstraint => None,
     };
     change.condition = parse_condition(parser, "where")?;
+    if action.is_none() && parser.eat("zorder by") {
+        let column = Parser::identifier;
+        change.z_order = if parser.is_at("(") { parser.parenthesized_list(column)? } else { parser.list(column)? };
+    }
     if action.is_some() && !parser.is_end_at(0) {
         return Err(parser.unexpected("the end of the statement").with_code(ErrorCode::SyntaxError));
     }

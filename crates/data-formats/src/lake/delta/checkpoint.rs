@@ -9,7 +9,7 @@ use delta_kernel::table_features::{Operation, TableFeature};
 use delta_kernel::{KernelResult, Snapshot, SnapshotRef};
 
 use super::engine::KernelEngine;
-use super::features::SUPPORTED_IF_UNUSED;
+use super::features::VALUE_FEATURES;
 use super::flatten_error;
 use super::transactions::list_dropped;
 
@@ -44,7 +44,7 @@ fn without_unused_features(snapshot: SnapshotRef) -> delta_kernel::Result<Snapsh
     }
     let mut writer_features = table.protocol().writer_features().unwrap_or_default().to_vec();
     writer_features
-        .retain(|feature| !SUPPORTED_IF_UNUSED.contains(&feature.to_string().as_str()) && !reader_features.contains(feature));
+        .retain(|feature| !VALUE_FEATURES.contains(&feature.to_string().as_str()) && !reader_features.contains(feature));
     writer_features.extend(reader_features.iter().cloned());
     // Reader version 3 and writer version 7 are the versions that list their features explicitly.
     let protocol = Protocol::try_new(3, 7, Some(reader_features), Some(writer_features))?;

@@ -8,8 +8,10 @@ use delta_kernel::table_features::{ColumnMappingMode, TableFeature};
 use sheaf_errors::JobError;
 use sheaf_table_spec::SchemaMode;
 
-use super::commit::{MAX_COLUMN_ID, derive_uuid};
+use super::commit::derive_uuid;
+use super::constraints::TableConstraints;
 use super::layout::{DeltaLayout, SchemaChange};
+use super::properties::MAX_COLUMN_ID;
 
 /// Returns the layout of a table after it has taken rows whose own layout is `rows`.
 pub(super) fn evolve(table: &Snapshot, rows: DeltaLayout, mode: SchemaMode) -> Result<DeltaLayout, JobError> {
@@ -32,6 +34,7 @@ pub(super) fn evolve(table: &Snapshot, rows: DeltaLayout, mode: SchemaMode) -> R
     } else {
         evolved.schema = merger.merge_fields(None, &rows.schema)?;
         evolved.partition_columns = rows.partition_columns;
+        evolved.constraints = TableConstraints::new(table, &evolved.schema);
     }
     if evolved != current {
         evolved.schema_change = Some(Box::new(SchemaChange { previous: metadata.clone(), max_column_id: merger.max_column_id }));

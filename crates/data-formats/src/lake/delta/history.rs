@@ -12,21 +12,29 @@ use serde_json::{Value, json};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::StoreRegistry;
 
-use super::conflicts::read_commit;
+use super::actions::read_commit;
 use super::log_listing::CONCURRENT_READS;
 use super::replay_cache::active_files;
-use super::write::{require_table, with_table};
+use super::write::{is_table, require_table, with_table};
 use crate::types;
+
+/// Returns the modification time of each commit from the version `first` on, in milliseconds.
+pub(super) async fn list_commit_times(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    first: u64,
+) -> Result<BTreeMap<u64, i64>, DataError> {
+    let log = format!("{}/_delta_log", table_dir.trim_end_matches('/'));
+    let entries: Vec<_> = stores.stream_entries(&log, &format!("{first:020}"))?.try_collect().await?;
+    Ok(entries.iter().filter_map(|entry| Some((entry.name.strip_suffix(".json")?.parse().ok()?, entry.modified_ms))).collect())
+}
 
 /// Returns the newest `limit` commits, with Spark's column names. Returns `None` if the directory has no Delta log.
 pub async fn read_history(stores: &StoreRegistry, table_dir: &str, limit: usize) -> Result<Option<RecordBatch>, DataError> {
-    let log = format!("{}/_delta_log", table_dir.trim_end_matches('/'));
-    let entries = stores.list_entries(&log).await?;
-    if entries.is_empty() {
+    let times = list_commit_times(stores, table_dir, 0).await?;
+    if times.is_empty() && !is_table(stores, table_dir).await? {
         return Ok(None);
     }
-    let times: BTreeMap<u64, i64> =
-        entries.iter().filter_map(|entry| Some((entry.name.strip_suffix(".json")?.parse().ok()?, entry.modified_ms))).collect();
 
     let schema = &Arc::new(history_schema());
     let describe = |(version, modified_ms): (u64, i64)| async move {
@@ -90,7 +98,7 @@ pub async fn read_detail(
     to_batch(&Arc::new(Schema::new(columns.map(|(name, data_type)| Field::new(name, data_type, true)).to_vec())), &[row])
 }
 
-fn to_batch(schema: &SchemaRef, rows: &[Value]) -> Result<RecordBatch, DataError> {
+pub(crate) fn to_batch(schema: &SchemaRef, rows: &[Value]) -> Result<RecordBatch, DataError> {
     let batch = ReaderBuilder::new(Arc::clone(schema)).build_decoder().and_then(|mut decoder| {
         decoder.serialize(rows)?;
         decoder.flush()
@@ -99,7 +107,7 @@ fn to_batch(schema: &SchemaRef, rows: &[Value]) -> Result<RecordBatch, DataError
     Ok(batch.unwrap_or_else(|| RecordBatch::new_empty(Arc::clone(schema))))
 }
 
-fn history_schema() -> Schema {
+pub(crate) fn history_schema() -> Schema {
     let text_map = || types::map(DataType::Utf8, DataType::Utf8);
     let columns = [
         ("version", DataType::Int64),

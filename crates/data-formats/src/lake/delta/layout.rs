@@ -7,19 +7,28 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, RecordBatch, StructArray, new_empty_array, new_null_array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, ListArray, MapArray, NullArray, RecordBatch, StructArray, new_empty_array, new_null_array,
+};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
-use delta_kernel::Snapshot;
+use arrow::error::ArrowError;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
 use delta_kernel::actions::Metadata;
 use delta_kernel::engine::arrow_conversion::TryIntoArrow;
 use delta_kernel::schema::{ArrayType, DataType as DeltaType, MapType, StructField, StructType};
 use delta_kernel::table_features::{ColumnMappingMode, TableFeature};
+use delta_kernel::{KernelResult, Snapshot};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use sheaf_errors::JobError;
 
 use super::cast::{arrow_error, cast_primitive, delta_type, type_mismatch};
+use super::constraints::{ConstraintEvaluator, TableConstraints, is_generated};
+use super::properties::MAX_COLUMN_ID;
+use super::statement_rows::StatementLayout;
+use crate::columns::batches::cast_strict;
 use crate::columns::nested;
 use crate::lake::write_scope::{PartitionText, select_partition_columns};
 use crate::types;
@@ -43,6 +52,12 @@ pub struct DeltaLayout {
     /// Set if the table gets this layout only with the commit of the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) schema_change: Option<Box<SchemaChange>>,
+    /// The rules that new rows must satisfy.
+    #[serde(default, skip_serializing_if = "TableConstraints::is_empty")]
+    pub constraints: TableConstraints,
+    /// Set if the rows are those of a statement, and may have hidden columns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) statement: Option<StatementLayout>,
 }
 
 /// A planned change of a table's schema.
@@ -65,6 +80,8 @@ impl DeltaLayout {
             has_defaults: configuration.is_feature_enabled(&TableFeature::AllowColumnDefaults),
             indexed_columns: BTreeSet::new(),
             schema_change: None,
+            constraints: TableConstraints::new(snapshot, &snapshot.schema()),
+            statement: None,
         }
     }
 
@@ -84,14 +101,36 @@ impl DeltaLayout {
             columns.push(StructField::new(name, data_type, !not_null.contains(name)));
         }
         let schema = StructType::try_new(columns).map_err(|error| JobError::at("", super::error_text(&error)))?;
-        Ok(Self {
+        Ok(Self { partition_columns: partition_by.to_vec(), ..Self::from_schema(schema) })
+    }
+
+    /// Returns the layout of a table that has only a schema.
+    pub(crate) fn from_schema(schema: StructType) -> Self {
+        Self {
             schema,
             mapping: ColumnMappingMode::None,
-            partition_columns: partition_by.to_vec(),
+            partition_columns: Vec::new(),
             has_defaults: false,
             indexed_columns: BTreeSet::new(),
             schema_change: None,
-        })
+            constraints: TableConstraints::default(),
+            statement: None,
+        }
+    }
+
+    /// Gives the JSON of a table's metadata this schema and partitioning.
+    pub(super) fn store_definition(&self, metadata: &mut Value) -> KernelResult<()> {
+        metadata["schemaString"] = json!(serde_json::to_string(&self.schema)?);
+        metadata["partitionColumns"] = json!(self.partition_columns);
+        if let Some(id) = self.schema_change.as_ref().and_then(|change| change.max_column_id) {
+            metadata["configuration"][MAX_COLUMN_ID] = json!(id.to_string());
+        }
+        Ok(())
+    }
+
+    /// Returns the columns that are NOT NULL.
+    pub fn list_required_columns(&self) -> Vec<String> {
+        self.schema.fields().filter(|column| !column.is_nullable()).map(|column| column.name().clone()).collect()
     }
 
     /// Returns whether a table with this layout needs no table feature.
@@ -167,6 +206,58 @@ impl DeltaLayout {
             .map_err(|error| JobError::at("", format!("the rows cannot be written to the Delta table: {error}")))
     }
 
+    /// Like [`Self::convert`], but also applies the constraints and keeps a statement's hidden columns. Returns the rows with
+    /// the values by which they are divided into files.
+    pub(crate) async fn encode(
+        &self,
+        rows: RecordBatch,
+        evaluator: &dyn ConstraintEvaluator,
+    ) -> Result<(RecordBatch, Vec<ArrayRef>), JobError> {
+        let invalid = |error: ArrowError| JobError::at("", format!("the rows cannot be written to the Delta table: {error}"));
+        let (mut rows, hidden) = match &self.statement {
+            Some(statement) => statement.split(&rows).map(|(rows, hidden)| (rows, Some(hidden))).map_err(invalid)?,
+            None => (rows, None),
+        };
+        if !self.constraints.is_empty() {
+            let is_new = hidden.as_ref().map_or_else(|| vec![true; rows.num_rows()].into(), |hidden| hidden.is_new.clone());
+            if is_new.true_count() > 0 {
+                rows = evaluator.apply(&self.constraints, self.complete(&rows)?, &is_new).await?;
+            }
+        }
+
+        let rows = self.convert(&rows)?;
+        let mut keys: Vec<ArrayRef> =
+            self.physical_partition_columns().iter().filter_map(|name| rows.column_by_name(name)).cloned().collect();
+        let Some(hidden) = hidden else { return Ok((rows, keys)) };
+        keys.extend(hidden.is_change.clone());
+        Ok((hidden.append_to(&rows).map_err(invalid)?, keys))
+    }
+
+    /// Returns the rows with all columns of the table, under their logical names. The generated ones may still be null.
+    fn complete(&self, rows: &RecordBatch) -> Result<RecordBatch, JobError> {
+        let mut columns = Vec::new();
+        let logical = Self { mapping: ColumnMappingMode::None, ..self.clone() };
+        for column in self.schema.fields() {
+            let values = match rows.column_by_name(column.name()) {
+                Some(values) => Arc::clone(values),
+                None => self.default_value(column, rows.num_rows())?.unwrap_or_else(|| Arc::new(NullArray::new(rows.num_rows()))),
+            };
+            columns.push((column.name(), logical.convert_values(&values, column.data_type(), column.name())?, true));
+        }
+        RecordBatch::try_from_iter_with_nullable(columns).map_err(|error| JobError::at("", error.to_string()))
+    }
+
+    /// Returns whether the keys of [`Self::encode`], as text, are those of change files.
+    pub(super) fn is_change_partition(&self, keys: &[String]) -> bool {
+        keys.get(self.partition_columns.len()).is_some_and(|is_change| is_change == "true")
+    }
+
+    /// Returns the indexes of the encoded columns that the files with these keys store, unless they store all.
+    pub(crate) fn select_stored(&self, columns: &Schema, keys: &[String]) -> Option<Vec<usize>> {
+        let statement = self.statement.as_ref().filter(|_| keys.len() > self.partition_columns.len())?;
+        Some(statement.select_stored(columns, self.is_change_partition(keys)))
+    }
+
     /// Rejects partition columns that have an unsupported type, are missing without a default, or would violate NOT
     /// NULL.
     fn check_partition_columns(&self, rows: &RecordBatch) -> Result<(), JobError> {
@@ -174,12 +265,12 @@ impl DeltaLayout {
             let (name, data_type) = (column.name(), column.data_type());
             let partition_error =
                 |reason: &str| JobError::at("", format!("this Delta table is partitioned by `{name}`, {reason}"));
-            if !crate::lake::delta::layout::can_partition(data_type) {
-                let reason = format!("which is {data_type}; only string, integer, date and boolean partitions can be written");
-                return Err(partition_error(&reason).hint("write to another table or directory"));
+            if !matches!(data_type, DeltaType::Primitive(_)) {
+                let reason = format!("which is {data_type}; only columns that are not nested can be partition columns");
+                return Err(partition_error(&reason).hint("choose other partition columns"));
             }
             let Some(values) = rows.column_by_name(name) else {
-                if self.default_value(column, 0)?.is_none() {
+                if self.default_value(column, 0)?.is_none() && !is_generated(column) {
                     return Err(partition_error("and the new rows have no such column").hint(ADD_COLUMN_HINT));
                 }
                 continue;
@@ -237,7 +328,7 @@ impl DeltaLayout {
         let is_primitive = matches!(column.data_type(), DeltaType::Primitive(_)) && *column.data_type() != DeltaType::VOID;
         match self.default_value(column, rows)? {
             Some(values) if is_primitive => Ok(Some(values)),
-            _ if !column.is_nullable() => {
+            _ if !column.is_nullable() && !is_generated(column) => {
                 let message = format!("column `{name}` of this Delta table is NOT NULL, and the new rows have no such column");
                 Err(JobError::at("", message).hint(ADD_COLUMN_HINT))
             }
@@ -278,7 +369,7 @@ impl DeltaLayout {
                 self.convert_lists(drop_hidden_values(&lists)?.as_list(), array, name)
             }
             (DataType::Map(..), DeltaType::Map(map)) => self.convert_maps(drop_hidden_values(values)?.as_map(), map, name),
-            (DataType::Struct(fields), DeltaType::Struct(table)) => {
+            (DataType::Struct(fields), DeltaType::Struct(table) | DeltaType::Variant(table)) => {
                 let values = drop_hidden_values(values)?;
                 let structs = values.as_struct();
                 let (fields, arrays) = self.convert_fields(
@@ -336,10 +427,17 @@ fn null_error(name: &str) -> JobError {
 }
 
 /// Partition values by column name, in the string form of the log.
-pub(super) type PartitionValues = BTreeMap<String, Option<String>>;
+pub(crate) type PartitionValues = BTreeMap<String, Option<String>>;
 
-/// Returns whether Arrow formats values of this type as the protocol requires of partition values.
-pub(super) fn can_partition(data_type: &DeltaType) -> bool {
-    use DeltaType as T;
-    [T::BYTE, T::SHORT, T::INTEGER, T::LONG, T::STRING, T::BOOLEAN, T::DATE].contains(data_type)
+/// Returns a single value as the protocol spells it in partition values. An empty string stands for null.
+pub(crate) fn format_partition_value(value: &ArrayRef) -> Result<String, ArrowError> {
+    let options = FormatOptions::new()
+        .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.6f"))
+        .with_timestamp_tz_format(Some("%Y-%m-%dT%H:%M:%S%.6fZ"));
+    if value.data_type() == &DataType::Binary {
+        // Spark decodes the bytes as UTF-8, and so would change any others.
+        return format_partition_value(&cast_strict(value, &DataType::Utf8)?);
+    }
+    let text = ArrayFormatter::try_new(value, &options)?.value(0).try_to_string()?;
+    Ok(if value.data_type().is_floating() { text.replace("inf", "Infinity") } else { text })
 }

@@ -44,6 +44,11 @@ pub(super) fn restore(mut rows: DeltaLayout, table: Option<&Snapshot>, options: 
     Ok(rows)
 }
 
+/// Returns the schema that a new table gets for some rows.
+pub(crate) fn infer_schema(rows: &Schema, options: &WriteOptions) -> Result<StructType, JobError> {
+    Ok(restore(DeltaLayout::for_new_table(rows, &[], &options.not_null)?, None, options)?.schema)
+}
+
 /// Returns whether a type is or contains `timestamp_ntz`.
 pub(super) fn needs_feature(data_type: &DeltaType) -> bool {
     match data_type {

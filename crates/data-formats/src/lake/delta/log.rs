@@ -27,13 +27,14 @@ pub struct DeltaDataFile {
     /// The path exactly as it appears in the log.
     pub(super) path: String,
     pub(super) size: u64,
+    pub(super) modified_ms: i64,
     /// The partition values, keyed by physical column name.
     pub partition_values: BTreeMap<String, Option<String>>,
     pub(crate) deletion_vector: Option<DeletionVector>,
     /// Statistics as JSON text.
     pub(super) statistics: Option<String>,
-    /// The value of [`WRITER_TAG`].
-    pub(super) writer: Option<String>,
+    pub(super) tags: BTreeMap<String, Option<String>>,
+    pub(super) clustering_provider: Option<String>,
     /// The base row id and the default row commit version, if the table tracks rows.
     pub(super) row_tracking: Option<(i64, i64)>,
 }
@@ -51,6 +52,11 @@ impl DeltaDataFile {
         serde_json::from_str::<RecordCount>(self.statistics.as_deref()?).ok().map(|count| count.num_records)
     }
 
+    /// Returns the value of [`WRITER_TAG`].
+    pub(super) fn writer(&self) -> Option<&String> {
+        self.tags.get(WRITER_TAG)?.as_ref()
+    }
+
     pub(super) fn vector_descriptor(&self) -> Option<&serde_json::Value> {
         self.deletion_vector.as_ref().map(|vector| &vector.descriptor)
     }
@@ -65,12 +71,23 @@ pub(crate) struct DeletionVector {
     pub(crate) rows: u64,
 }
 
+impl DeletionVector {
+    pub(super) fn parse(descriptor: Option<serde_json::Value>) -> KernelResult<Option<Self>> {
+        let Some(descriptor) = descriptor.filter(|descriptor| !descriptor.is_null()) else { return Ok(None) };
+        let rows = descriptor["cardinality"].as_u64();
+        let rows = rows.ok_or_else(|| KernelError::generic("a deletion vector has no `cardinality` (number of deleted rows)"))?;
+        Ok(Some(Self { descriptor, rows }))
+    }
+}
+
 /// One row of the kernel's scan metadata, which describes one data file.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ScanFileRow {
     path: String,
     size: u64,
+    #[serde(default)]
+    modification_time: i64,
     stats: Option<String>,
     #[serde(default)]
     deletion_vector: Option<serde_json::Value>,
@@ -86,6 +103,7 @@ struct FileConstantValues {
     partition_values: BTreeMap<String, Option<String>>,
     #[serde(default)]
     tags: BTreeMap<String, Option<String>>,
+    clustering_provider: Option<String>,
     base_row_id: Option<i64>,
     default_row_commit_version: Option<i64>,
 }
@@ -140,22 +158,18 @@ pub(super) fn decode_rows<T: DeserializeOwned>(batch: &RecordBatch) -> KernelRes
 }
 
 fn to_data_file(row: ScanFileRow, table: &Url) -> KernelResult<DeltaDataFile> {
-    let deletion_vector = row.deletion_vector.filter(|vector| !vector.is_null()).map(|vector| {
-        let count = vector.get("cardinality").and_then(serde_json::Value::as_u64);
-        count
-            .map(|rows| DeletionVector { descriptor: vector, rows })
-            .ok_or_else(|| KernelError::generic("a deletion vector has no `cardinality` (number of deleted rows)"))
-    });
     let url = table.join(&row.path).map_err(KernelError::generic_err)?;
-    let mut constants = row.file_constant_values;
+    let constants = row.file_constant_values;
     Ok(DeltaDataFile {
         url,
         path: row.path,
         size: row.size,
+        modified_ms: row.modification_time,
         partition_values: constants.partition_values,
-        deletion_vector: deletion_vector.transpose()?,
+        deletion_vector: DeletionVector::parse(row.deletion_vector)?,
         statistics: row.stats,
-        writer: constants.tags.remove(WRITER_TAG).flatten(),
+        tags: constants.tags,
+        clustering_provider: constants.clustering_provider,
         row_tracking: constants.base_row_id.zip(constants.default_row_commit_version),
     })
 }

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use chrono::Utc;
 use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -15,18 +14,19 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::AppTransaction;
 use sheaf_table_spec::table_version::{VersionSelector, unavailable_version};
 
-use super::commit::{DeltaWriteOptions, PendingCommit, describe_existing_file, metadata_actions};
-use super::conflicts::conflict_error;
+use super::change_feed::{FEED_PROPERTY, check_column_names};
+use super::commit::{DeltaWriteOptions, PendingCommit, add_existing_file, metadata_actions};
 use super::engine::KernelEngine;
-use super::features::{check_protocol, check_writable};
+use super::features::check_protocol;
 use super::layout::DeltaLayout;
-use super::log::{DeltaDataFile, WRITER_TAG};
+use super::log::DeltaDataFile;
 use super::properties::{PropertyChanges, normalize};
 use super::replay_cache::active_files;
 use super::transactions::committed_rows;
 use super::vacuum::{VacuumOptions, VacuumPlan, delete_files, find_last_uses, plan_until, plan_vacuum};
 use super::versions::{load_snapshot, locate_objects};
 use super::write::{NextVersion, WriteError, commit_version, require_table};
+use crate::lake::write_scope::conflict_error;
 
 /// Later writer versions keep state in the metadata that must not go back, such as the highest column ID.
 const MAX_REVERSIBLE_WRITER_VERSION: i32 = 4;
@@ -45,10 +45,39 @@ pub async fn read_properties(stores: &StoreRegistry, table_dir: &str) -> Result<
 pub async fn change_properties(
     stores: &StoreRegistry,
     table_dir: &str,
-    options: DeltaWriteOptions,
+    mut options: DeltaWriteOptions,
     changes: &PropertyChanges,
 ) -> Result<(), DataError> {
     let changes = normalize(changes)?;
+    let values: BTreeMap<String, String> =
+        changes.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect();
+    let (operation, listed) = match values.is_empty() {
+        true => ("UNSET TBLPROPERTIES", json!(changes.keys().collect::<Vec<_>>())),
+        false => ("SET TBLPROPERTIES", json!(values)),
+    };
+    options.options.properties = values;
+    let edit = move |table: &Snapshot, _: &KernelEngine, metadata: &mut Value| {
+        if changes.get(FEED_PROPERTY).is_some_and(|value| value.as_deref() == Some("true")) {
+            check_column_names(&table.schema())?;
+        }
+        if let Some(Value::Object(properties)) = metadata.get_mut("configuration") {
+            properties.retain(|key, _| changes.get(key).is_none_or(Option::is_some));
+        }
+        Ok(())
+    };
+    change_metadata(stores, table_dir, options, operation, json!({"properties": listed.to_string()}), edit).await
+}
+
+/// Commits a version with the properties of `options`, in which `edit` has changed the JSON of the table's metadata.
+pub(super) async fn change_metadata(
+    stores: &StoreRegistry,
+    table_dir: &str,
+    mut options: DeltaWriteOptions,
+    operation: &'static str,
+    parameters: Value,
+    edit: impl Fn(&Snapshot, &KernelEngine, &mut Value) -> Result<(), WriteError> + Clone + Send + Sync + 'static,
+) -> Result<(), DataError> {
+    let properties = std::mem::take(&mut options.options.properties);
     commit_version(stores, table_dir, move |table, engine| {
         let snapshot = require_table(table)?;
         if committed_rows(Some(snapshot.as_ref()), engine, &options.run)?.is_some() {
@@ -57,17 +86,9 @@ pub async fn change_properties(
         check_protocol(&snapshot)?;
 
         let mut metadata = serde_json::to_value(snapshot.table_configuration().metadata()).map_err(KernelError::from)?;
-        if let Some(Value::Object(properties)) = metadata.get_mut("configuration") {
-            properties.retain(|key, _| !changes.contains_key(key));
-        }
-        let values: BTreeMap<String, String> =
-            changes.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect();
-        let (operation, listed) = match values.is_empty() {
-            true => ("UNSET TBLPROPERTIES", json!(changes.keys().collect::<Vec<_>>())),
-            false => ("SET TBLPROPERTIES", json!(values)),
-        };
-        let mut actions = start_commit(&snapshot, engine, options, &[], operation, json!({"properties": listed.to_string()}))?;
-        actions.extend(metadata_actions(&snapshot, metadata, &values)?);
+        edit(&snapshot, engine, &mut metadata)?;
+        let mut actions = start_commit(&snapshot, engine, options, &[], operation, parameters)?;
+        actions.extend(metadata_actions(&snapshot, metadata, &properties)?);
         Ok(Some(NextVersion::after(&snapshot, actions)))
     })
     .await
@@ -137,7 +158,7 @@ pub async fn restore(
 }
 
 fn check_restorable(current: &Snapshot, earlier: &Snapshot) -> Result<(), JobError> {
-    check_writable(current)?;
+    check_protocol(current)?;
     let table = current.table_configuration();
     let metadata = earlier.table_configuration().metadata();
     if metadata.id() != table.metadata().id() {
@@ -185,16 +206,7 @@ fn restore_actions(
     actions.extend(metadata_actions(current, metadata, &BTreeMap::new())?);
 
     let partition_columns = DeltaLayout::from_snapshot(earlier).physical_partition_columns();
-    for file in restored {
-        let mut add = describe_existing_file(&file, &partition_columns);
-        add["modificationTime"] = json!(Utc::now().timestamp_millis());
-        add["dataChange"] = json!(true);
-        add["stats"] = json!(file.statistics);
-        if let Some(writer) = file.writer {
-            add["tags"] = json!({WRITER_TAG: writer});
-        }
-        actions.push(json!({"add": add}));
-    }
+    actions.extend(restored.iter().map(|file| json!({"add": add_existing_file(file, &partition_columns)})));
     Ok(actions)
 }
 

@@ -1,16 +1,25 @@
 //! Delta Lake tables. The Delta kernel replays the log and writes checkpoints; Sheaf reads and writes the data files
 //! and the commits.
 //!
-//! Reading: `log_listing` finds the log files of a version, `versions` describes a version as a snapshot, `log` lists its files, and `skipping` has their statistics.
-//! Writing: [`write`] checks the table and commits, and `layout` converts the rows. [`maintenance`] commits without rows.
+//! Reading: `log_listing` finds the log files of a version, `versions` describes a version as a snapshot, `log` lists its files,
+//! and `skipping` has their statistics. `change_feed` describes a range of versions.
+//!
+//! Writing: [`write`] checks the table and commits, and `layout` converts the rows. A statement also needs [`statement_rows`],
+//! [`deletion_vectors`] or [`compaction`]. [`maintenance`] and [`alteration`] commit without rows.
 
+mod actions;
+pub mod alteration;
 mod cast;
+mod change_feed;
 mod checkpoint;
 pub mod commit;
+pub mod compaction;
 mod conflicts;
+pub mod constraints;
+pub mod deletion_vectors;
 mod engine;
 mod evolution;
-mod features;
+pub mod features;
 pub mod history;
 mod layout;
 pub mod local_times;
@@ -19,8 +28,10 @@ mod log_expiry;
 mod log_listing;
 pub mod maintenance;
 pub mod properties;
+mod protocol;
 mod replay_cache;
 mod skipping;
+pub mod statement_rows;
 mod statistics;
 mod transactions;
 pub mod vacuum;
@@ -32,10 +43,13 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::{StoreRegistry, bucket_root, canonical_location};
 use url::{Position, Url};
 
+pub(crate) use change_feed::read_table;
 use engine::KernelEngine;
 pub use layout::DeltaLayout;
+pub(crate) use layout::format_partition_value;
 pub use log::DeltaDataFile;
 pub(crate) use log_listing::is_known_table;
+pub(crate) use statistics::summarize_column;
 pub use statistics::{FileDescription, NanColumns};
 pub use versions::read_snapshot;
 pub(crate) use versions::{read_deletion_vector, resolve_version, table_url};

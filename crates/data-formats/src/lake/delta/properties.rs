@@ -11,6 +11,9 @@ use delta_kernel::table_properties::TableProperties;
 use serde_json::{Value, json};
 use sheaf_errors::JobError;
 
+use super::constraints::CONSTRAINT_PREFIX;
+use super::protocol::{add_feature, list_implied_features};
+
 /// The new value of each property, or `None` to remove it.
 pub type PropertyChanges = BTreeMap<String, Option<String>>;
 
@@ -27,41 +30,41 @@ pub const KEEP_MODEL_VERSIONS: &str = "sheaf.keepModelVersions";
 /// The property that adds the feature `timestampNtz` to a table's protocol. As in Delta Lake, it is not stored.
 pub(super) const TIMESTAMP_NTZ_PROPERTY: &str = "delta.feature.timestampNtz";
 
-/// The features that the writer versions before 7 imply, each with the first version that does.
-const LEGACY_WRITER_FEATURES: [(&str, i64); 7] = [
-    ("appendOnly", 2),
-    ("invariants", 2),
-    ("checkConstraints", 3),
-    ("changeDataFeed", 4),
-    ("generatedColumns", 4),
-    ("columnMapping", 5),
-    ("identityColumns", 6),
-];
+/// The property that makes the files of a table identify its columns by something other than their names.
+pub(super) const MAPPING_MODE: &str = "delta.columnMapping.mode";
+/// The property that stores the highest ID of a mapped column.
+pub(super) const MAX_COLUMN_ID: &str = "delta.columnMapping.maxColumnId";
+/// The properties that raise a table's protocol. They are not stored either.
+const MIN_READER_VERSION: &str = "delta.minReaderVersion";
+const MIN_WRITER_VERSION: &str = "delta.minWriterVersion";
 
 #[derive(Clone, Copy)]
 enum PropertyKind {
     Flag,
-    /// A flag that turns on a writer feature, which this writer version implies.
-    Feature(&'static str, i64),
+    /// A flag that turns on a table feature.
+    Feature(&'static str),
     /// An integer with this minimum.
     Integer(i32),
     Interval,
     Choice(&'static [&'static str]),
 }
 
-const SETTABLE: [(&str, PropertyKind); 15] = [
-    ("delta.appendOnly", PropertyKind::Feature("appendOnly", 2)),
+const SETTABLE: [(&str, PropertyKind); 18] = [
+    ("delta.appendOnly", PropertyKind::Feature("appendOnly")),
     ("delta.autoOptimize.autoCompact", PropertyKind::Flag),
     ("delta.autoOptimize.optimizeWrite", PropertyKind::Flag),
     ("delta.checkpointInterval", PropertyKind::Integer(1)),
+    (MAPPING_MODE, PropertyKind::Choice(&["none", "name"])),
     ("delta.dataSkippingNumIndexedCols", PropertyKind::Integer(-1)),
     (FILE_RETENTION, PropertyKind::Interval),
-    ("delta.enableChangeDataFeed", PropertyKind::Feature("changeDataFeed", 4)),
-    ("delta.enableDeletionVectors", PropertyKind::Choice(&["false"])),
+    ("delta.enableChangeDataFeed", PropertyKind::Feature("changeDataFeed")),
+    ("delta.enableDeletionVectors", PropertyKind::Feature("deletionVectors")),
     (LOG_CLEANUP, PropertyKind::Flag),
     (TIMESTAMP_NTZ_PROPERTY, PropertyKind::Choice(&["supported"])),
     ("delta.isolationLevel", PropertyKind::Choice(&["Serializable", "WriteSerializable"])),
     (LOG_RETENTION, PropertyKind::Interval),
+    (MIN_READER_VERSION, PropertyKind::Choice(&["1", "2"])),
+    (MIN_WRITER_VERSION, PropertyKind::Choice(&["1", "2", "3", "4", "5", "6"])),
     ("delta.targetFileSize", PropertyKind::Integer(1)),
     ("delta.tuneFileSizesForRewrites", PropertyKind::Flag),
     (KEEP_MODEL_VERSIONS, PropertyKind::Flag),
@@ -132,41 +135,57 @@ pub fn normalize(changes: &PropertyChanges) -> Result<PropertyChanges, JobError>
     Ok(normalized)
 }
 
-/// Sets a normalized property in the JSON of a table's metadata, and adds its feature to that of the protocol.
-pub(super) fn set_property(metadata: &mut Value, protocol: &mut Value, key: &str, value: &str) {
-    if key == TIMESTAMP_NTZ_PROPERTY {
-        return add_timestamp_ntz(protocol);
-    }
-    metadata["configuration"][key] = json!(value);
-    let enabled = SETTABLE.into_iter().find(|(name, _)| *name == key && value == "true");
-    let Some((_, PropertyKind::Feature(feature, version))) = enabled else { return };
-    protocol["minWriterVersion"] = json!(protocol["minWriterVersion"].as_i64().max(Some(version)));
-    if let Some(Value::Array(features)) = protocol.get_mut("writerFeatures")
-        && !features.contains(&json!(feature))
-    {
-        features.push(json!(feature));
-    }
+/// Returns the properties of a table that a new one with the same columns can have.
+pub fn select_inheritable(properties: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let is_inherited = |(key, value): &(String, String)| {
+        key.starts_with(CONSTRAINT_PREFIX) || normalize(&PropertyChanges::from([(key.clone(), Some(value.clone()))])).is_ok()
+    };
+    properties.into_iter().filter(is_inherited).collect()
 }
 
-/// Adds the feature `timestampNtz` to the JSON of a protocol. The versions that it needs list all features.
-pub(super) fn add_timestamp_ntz(protocol: &mut Value) {
-    let writer_version = protocol["minWriterVersion"].as_i64().unwrap_or_default();
-    if writer_version < 7 {
-        let implied = LEGACY_WRITER_FEATURES.into_iter().filter(|(_, version)| *version <= writer_version);
-        protocol["writerFeatures"] = implied.map(|(feature, _)| feature).collect();
-        protocol["minWriterVersion"] = json!(7);
-    }
-    if protocol["minReaderVersion"] != 3 {
-        let maps_columns = protocol["writerFeatures"].as_array().is_some_and(|names| names.contains(&json!("columnMapping")));
-        protocol["readerFeatures"] = maps_columns.then_some("columnMapping").into_iter().collect();
-        protocol["minReaderVersion"] = json!(3);
-    }
+/// Sets a normalized property in the JSON of a table's metadata, and adds its feature to that of the protocol.
+pub(super) fn set_property(metadata: &mut Value, protocol: &mut Value, key: &str, value: &str) -> serde_json::Result<()> {
+    let features: Vec<&str> = match (key, value) {
+        (TIMESTAMP_NTZ_PROPERTY, _) => vec!["timestampNtz"],
+        (MAPPING_MODE, "name") | (MIN_READER_VERSION, "2") => vec!["columnMapping"],
+        (MIN_WRITER_VERSION, _) => list_implied_features(value.parse().unwrap_or_default()).collect(),
+        _ if key.starts_with(CONSTRAINT_PREFIX) => vec!["checkConstraints"],
+        _ => match SETTABLE.into_iter().find(|(name, _)| *name == key && value == "true") {
+            Some((_, PropertyKind::Feature(feature))) => vec![feature],
+            _ => Vec::new(),
+        },
+    };
+    features.into_iter().for_each(|feature| add_feature(protocol, feature));
 
-    for key in ["readerFeatures", "writerFeatures"] {
-        if let Value::Array(features) = &mut protocol[key]
-            && !features.contains(&json!("timestampNtz"))
-        {
-            features.push(json!("timestampNtz"));
+    if (key, value) == (MAPPING_MODE, "name") && !maps_columns(metadata) {
+        let mut schema: Value = serde_json::from_str(metadata["schemaString"].as_str().unwrap_or_default())?;
+        let mut max_id = 0;
+        map_columns(&mut schema, &mut max_id);
+        metadata["schemaString"] = json!(schema.to_string());
+        metadata["configuration"][MAX_COLUMN_ID] = json!(max_id.to_string());
+    }
+    if ![TIMESTAMP_NTZ_PROPERTY, MIN_READER_VERSION, MIN_WRITER_VERSION].contains(&key) {
+        metadata["configuration"][key] = json!(value);
+    }
+    Ok(())
+}
+
+/// Returns whether the JSON of a table's metadata turns on column mapping.
+pub(super) fn maps_columns(metadata: &Value) -> bool {
+    metadata["configuration"][MAPPING_MODE].as_str().is_some_and(|mode| !mode.eq_ignore_ascii_case("none"))
+}
+
+/// Gives each field in the JSON of a type an ID, and its present name as its physical one, so that the files stay valid.
+fn map_columns(data_type: &mut Value, max_id: &mut i64) {
+    for field in data_type.get_mut("fields").and_then(Value::as_array_mut).into_iter().flatten() {
+        *max_id += 1;
+        field["metadata"]["delta.columnMapping.id"] = json!(*max_id);
+        field["metadata"]["delta.columnMapping.physicalName"] = field["name"].clone();
+        map_columns(&mut field["type"], max_id);
+    }
+    for key in ["elementType", "keyType", "valueType"] {
+        if let Some(child) = data_type.get_mut(key) {
+            map_columns(child, max_id);
         }
     }
 }

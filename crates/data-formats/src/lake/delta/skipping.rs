@@ -76,7 +76,7 @@ impl LogStatistics {
         }
         let bound_text = |(file, statistics): (&DeltaDataFile, &ParsedStatistics)| {
             // Other writers leave NaN out of their bounds. Sheaf writes none for a column that contains NaN.
-            if data_type.is_floating() && file.writer.is_none() {
+            if data_type.is_floating() && file.writer().is_none() {
                 return None;
             }
             let bounds = if side == BoundSide::Min { &statistics.min_values } else { &statistics.max_values };

@@ -49,10 +49,13 @@ impl NanColumns {
 /// The metadata that the Delta log records about a data file, apart from its path. The writer of the file provides it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileDescription {
-    pub(super) partition_values: PartitionValues,
-    pub(super) size: u64,
+    pub(crate) partition_values: PartitionValues,
+    pub(crate) size: u64,
     /// Statistics as JSON text.
-    pub(super) statistics: String,
+    pub(crate) statistics: String,
+    /// Whether the file belongs to the change data feed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_change: bool,
 }
 
 impl DeltaLayout {
@@ -68,7 +71,7 @@ impl DeltaLayout {
         let statistics = to_json(schema, footer, nan_columns, &self.indexed_columns)?;
         let values = partition.iter().map(|text| (!text.is_empty()).then(|| text.clone()));
         let partition_values = self.physical_partition_columns().into_iter().zip(values).collect();
-        Ok(FileDescription { partition_values, size, statistics })
+        Ok(FileDescription { partition_values, size, statistics, is_change: self.is_change_partition(partition) })
     }
 }
 
@@ -113,33 +116,43 @@ fn to_json(
     nan_columns: &NanColumns,
     indexed: &BTreeSet<String>,
 ) -> Result<String, ParquetError> {
-    let groups = file.row_groups();
-    let rows: Vec<u64> = groups.iter().map(|group| group.num_rows().unsigned_abs()).collect();
-    let mut statistics = FileStatistics { num_records: rows.iter().sum(), ..FileStatistics::default() };
+    let mut statistics =
+        FileStatistics { num_records: file.file_metadata().num_rows().unsigned_abs(), ..FileStatistics::default() };
     for field in schema.fields().iter().filter(|field| indexed.contains(field.name()) && !field.data_type().is_nested()) {
         let name = field.name().as_str();
-        let converter = StatisticsConverter::try_new(name, schema, file.file_metadata().schema_descr())?;
-        let converter = converter.with_missing_null_counts_as_zero(false);
-        let nulls = converter.row_group_null_counts(groups)?;
-        // Skip the column if the null count of a row group is unknown.
-        if nulls.null_count() > 0 {
-            continue;
-        }
-        statistics.null_count.insert(name, nulls.values().iter().sum());
-        if nan_columns.0.contains(name) {
-            continue;
-        }
-        let non_null_groups: Vec<usize> = (0..rows.len()).filter(|group| nulls.value(*group) < rows[*group]).collect();
-        let min = extreme_bound(&converter.row_group_mins(groups)?, &non_null_groups, ScalarValue::lt);
-        let max = extreme_bound(&converter.row_group_maxes(groups)?, &non_null_groups, ScalarValue::gt);
-        let min = min.map(|bound| replace_zero(bound, -0.0));
-        let max = max.map(|bound| replace_zero(bound, 0.0));
-        if let Some((min, max)) = min.and_then(bound_json).zip(max.and_then(bound_json)) {
+        let Some((nulls, bounds)) = summarize_column(schema, file, nan_columns, name)? else { continue };
+        statistics.null_count.insert(name, nulls);
+        if let Some((min, max)) = bounds.and_then(|[min, max]| bound_json(min).zip(bound_json(max))) {
             statistics.min_values.insert(name, min);
             statistics.max_values.insert(name, max);
         }
     }
     serde_json::to_string(&statistics).map_err(|error| ParquetError::External(Box::new(error)))
+}
+
+/// The number of nulls in a column, and its minimum and maximum if they are known.
+pub(crate) type ColumnSummary = (u64, Option<[ScalarValue; 2]>);
+
+/// Returns the statistics of a column that is not nested, unless the null count of a row group is unknown.
+pub(crate) fn summarize_column(
+    schema: &Schema,
+    file: &ParquetMetaData,
+    nan_columns: &NanColumns,
+    name: &str,
+) -> Result<Option<ColumnSummary>, ParquetError> {
+    let groups = file.row_groups();
+    let converter = StatisticsConverter::try_new(name, schema, file.file_metadata().schema_descr())?;
+    let converter = converter.with_missing_null_counts_as_zero(false);
+    let nulls = converter.row_group_null_counts(groups)?;
+    if nulls.null_count() > 0 {
+        return Ok(None);
+    }
+    let non_null_groups: Vec<usize> =
+        (0..groups.len()).filter(|group| nulls.value(*group) < groups[*group].num_rows().unsigned_abs()).collect();
+    let min = extreme_bound(&converter.row_group_mins(groups)?, &non_null_groups, ScalarValue::lt);
+    let max = extreme_bound(&converter.row_group_maxes(groups)?, &non_null_groups, ScalarValue::gt);
+    let bounds = min.zip(max).filter(|_| !nan_columns.0.contains(name));
+    Ok(Some((nulls.values().iter().sum(), bounds.map(|(min, max)| [replace_zero(min, -0.0), replace_zero(max, 0.0)]))))
 }
 
 /// Returns the minimum or maximum of the bounds of the given row groups, or `None` if one of them has no bound.

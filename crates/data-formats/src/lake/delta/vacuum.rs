@@ -18,7 +18,7 @@ use sheaf_data_storage::stores::{ObjectEntry, StoreRegistry};
 use sheaf_errors::JobError;
 use sheaf_table_spec::table_version::TableVersion;
 
-use super::conflicts::{LogAction, read_commit};
+use super::actions::{LogAction, read_commit};
 use super::engine::KernelEngine;
 use super::features::check_protocol;
 use super::log::decode_rows;
@@ -255,7 +255,8 @@ pub(super) fn find_last_uses(
     }
 
     let mut record_tombstones = |actions: Vec<LogAction>, default_ms: i64| -> Result<(), DataError> {
-        for file in actions.into_iter().filter_map(|action| action.remove) {
+        // A change file expires like the files that its version has removed.
+        for file in actions.into_iter().filter_map(|action| action.remove.or(action.cdc)) {
             record(&file.path, file.deletion_vector.as_ref(), file.deletion_timestamp.unwrap_or(default_ms))?;
         }
         Ok(())

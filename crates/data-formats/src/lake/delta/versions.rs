@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema, TimeUnit};
 use chrono::DateTime;
+use datafusion::common::ScalarValue;
 use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
 use delta_kernel::engine::arrow_conversion::TryIntoArrow;
 use delta_kernel::history_manager::error::LogHistoryError;
@@ -17,8 +18,8 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedObject;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::JobError;
-use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::table_version::{TableVersion, VersionSelector, unavailable_version};
+use sheaf_table_spec::{TableFormat, TableSpec};
 use url::Url;
 
 use super::engine::KernelEngine;
@@ -26,9 +27,10 @@ use super::log::DeltaDataFile;
 use super::log_listing::LogListing;
 use super::replay_cache::{active_files, load_listed};
 use super::skipping::LogStatistics;
+use super::statement_rows::{ROW_TRACKING_COLUMNS, ROW_TRACKING_DEFAULTS, find_row_tracking_names};
 use super::{flatten_error, open_table, table_error, url_to_location};
 use crate::hive_paths::parse_value;
-use crate::lake::snapshot::{SnapshotColumn, SnapshotDelete, SnapshotField, SnapshotFile, TableSnapshot};
+use crate::lake::snapshot::{DeltaVector, SnapshotColumn, SnapshotDelete, SnapshotField, SnapshotFile, TableSnapshot};
 use crate::types::{self, ColumnSpec};
 
 /// The log of one table.
@@ -125,23 +127,45 @@ pub(super) async fn load_snapshot(
     DeltaLog::open(stores, directory)?.load(selector, job_path).await
 }
 
-/// Reads the selected version of the table in a directory.
+/// Reads the version that a table selects. `directory` is its canonical location.
 pub async fn read_snapshot(
     stores: &StoreRegistry,
     directory: &str,
-    selector: VersionSelector<'_>,
+    table: &TableSpec,
     job_path: &str,
 ) -> Result<TableSnapshot, DataError> {
     let mut log = DeltaLog::open(stores, directory)?;
-    let snapshot = log.load(selector, job_path).await?;
-    let version = identify(&snapshot);
-    let stores = stores.clone();
-    let (columns, entries) =
-        log.run(move |engine| Ok((describe_columns(&snapshot)?, active_files(&stores, &snapshot, engine)?))).await?;
+    let version = log.load(table.select_version()?, job_path).await?;
+    let (stores, replayed) = (stores.clone(), Arc::clone(&version));
+    let entries = log.run(move |engine| active_files(&stores, &replayed, engine)).await?;
+    let Some(names) = find_row_tracking_names(&version).filter(|_| table.reads_row_ids) else {
+        return describe_snapshot(&version, directory, entries);
+    };
+
+    let defaults: Vec<_> = entries.iter().map(|entry| entry.row_tracking.unzip()).collect();
+    let mut snapshot = describe_snapshot(&version, directory, entries)?;
+    for index in 0..names.len() {
+        snapshot.add_column(ROW_TRACKING_COLUMNS[index], &DataType::Int64, Some(&names[index]));
+        snapshot.add_column(ROW_TRACKING_DEFAULTS[index], &DataType::Int64, None);
+    }
+    for (file, values) in snapshot.files.iter_mut().zip(defaults) {
+        let values = <[_; 2]>::from(values).map(ScalarValue::Int64);
+        file.partition_values.extend(ROW_TRACKING_DEFAULTS.map(str::to_owned).into_iter().zip(values));
+    }
+    Ok(snapshot)
+}
+
+/// Describes some files of a table as a snapshot with the columns of one of its versions.
+pub(super) fn describe_snapshot(
+    version: &Snapshot,
+    directory: &str,
+    entries: Vec<DeltaDataFile>,
+) -> Result<TableSnapshot, DataError> {
+    let columns = describe_columns(version).map_err(|error| table_error(directory, "readable as", error))?;
     let (partitions, stored): (Vec<_>, Vec<_>) = columns.iter().cloned().partition(|column| column.is_partition);
-    let files = entries.iter().map(|entry| describe_file(entry, &partitions, &log.url)).collect::<Result<_, _>>()?;
+    let files = entries.iter().map(|entry| describe_file(entry, &partitions, version.table_root())).collect::<Result<_, _>>()?;
     let statistics = Box::new(LogStatistics::new(stored, entries));
-    Ok(TableSnapshot { version, root: directory.to_owned(), columns, files, statistics: Some(statistics) })
+    Ok(TableSnapshot { version: identify(version), root: directory.to_owned(), columns, files, statistics: Some(statistics) })
 }
 
 /// Returns the URL of the table in a directory.
@@ -186,7 +210,11 @@ fn describe_type(data_type: &DeltaType, mode: ColumnMappingMode) -> SnapshotFiel
     SnapshotField { children, ..SnapshotField::default() }
 }
 
-fn describe_file(entry: &DeltaDataFile, partitions: &[SnapshotColumn], table: &Url) -> Result<SnapshotFile, DataError> {
+pub(super) fn describe_file(
+    entry: &DeltaDataFile,
+    partitions: &[SnapshotColumn],
+    table: &Url,
+) -> Result<SnapshotFile, DataError> {
     let location = url_to_location(&entry.url)?;
     let mut partition_values = BTreeMap::new();
     for SnapshotColumn { spec, field, .. } in partitions {
@@ -209,7 +237,11 @@ fn describe_file(entry: &DeltaDataFile, partitions: &[SnapshotColumn], table: &U
         let descriptor = vector.descriptor.to_string();
         let url = parse_descriptor(&descriptor).and_then(|vector| vector.absolute_path(table));
         let vector_location = url.map_err(|error| vector_error(&location, error))?.as_ref().map(url_to_location).transpose()?;
-        deletes.push(SnapshotDelete::DeltaVector { table: table.to_string(), descriptor, location: vector_location });
+        deletes.push(SnapshotDelete::DeltaVector(DeltaVector {
+            table: table.to_string(),
+            descriptor,
+            location: vector_location,
+        }));
     }
     Ok(SnapshotFile {
         location,
@@ -253,7 +285,16 @@ pub(crate) async fn read_deletion_vector(
     let location = &object.file().location;
     let table = Url::parse(table).map_err(|e| DataError::internal(location, e))?;
     let root = table.join("/").map_err(|e| DataError::internal(location, e))?;
-    let engine = KernelEngine::new(object.store(), root);
+    load_vector(KernelEngine::new(object.store(), root), table, descriptor, location).await
+}
+
+/// Reads the deletion vector of the data file at `location`.
+pub(super) async fn load_vector(
+    engine: KernelEngine,
+    table: Url,
+    descriptor: &str,
+    location: &str,
+) -> Result<RoaringTreemap, DataError> {
     let vector = parse_descriptor(descriptor).map_err(|error| vector_error(location, error))?;
     let read = move || -> KernelResult<RoaringTreemap> {
         // The kernel uses an older version of roaring, which has the same serialized form.

@@ -4,7 +4,6 @@
 //! A write that the table cannot accept fails with [`DataError::Job`]. After that error it is certain that nothing was
 //! committed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,26 +16,28 @@ use sheaf_errors::{DiagnosticCode, JobError};
 use sheaf_sql_spec::table_change::ChangeOperation;
 use sheaf_table_spec::WriteMode;
 
+use super::actions::locate_commit;
 use super::commit::PendingCommit;
 use super::engine::KernelEngine;
+use super::features::ChangeFeatures;
 use super::layout::DeltaLayout;
 use super::log::DeltaDataFile;
 use super::log_listing::LogListing;
 use super::properties::find_log_retention;
 use super::replay_cache::{active_files, load_listed};
+use super::statement_rows::{StatementLayout, list_visible};
 use super::transactions::committed_rows;
-use super::{checkpoint, conflicts, evolution, features, local_times, open_table, statistics, table_error, url_to_location};
+use super::{
+    change_feed, checkpoint, conflicts, evolution, features, local_times, open_table, statistics, table_error, url_to_location,
+};
 use crate::lake::delta::commit::{DeltaWriteOptions, NewDataFile};
-use crate::lake::write_scope::{PartitionFilter, PartitionText, parse_partitions};
+use crate::lake::write_scope::conflict_error;
 
 /// The number of times that a commit is retried after another writer took its version.
 const MAX_CONFLICTS: u32 = 100;
 
 /// The time after which a commit is looked for in the log, although the store has accepted it.
 const MAX_UNCHECKED_COMMIT_TIME: Duration = Duration::from_secs(30);
-
-/// `OPTIMIZE` combines the files below this size, which is half of that of new files.
-const SMALL_FILE_BYTES: u64 = 64 << 20;
 
 /// A failure of the Delta kernel or the store, or a write that the table cannot accept.
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +67,7 @@ pub async fn check_write(stores: &StoreRegistry, table_dir: &str, options: Delta
     let log_stores = stores.clone();
     with_table(stores, table_dir, move |table, engine| {
         let Some(snapshot) = table else { return Ok(()) };
-        features::check_writable(&snapshot)?;
+        features::check_writable(&snapshot, options.options.is_statement)?;
         // The files that a partial overwrite replaces depend on its rows.
         if options.options.replaces_all(options.mode) {
             replaced_files(&log_stores, &snapshot, engine, &options, &[])?;
@@ -78,52 +79,34 @@ pub async fn check_write(stores: &StoreRegistry, table_dir: &str, options: Delta
 
 /// Returns the schema and the partition columns of the table in a directory, if there is one.
 pub async fn read_definition(stores: &StoreRegistry, table_dir: &str) -> Result<Option<(SchemaRef, Vec<String>)>, DataError> {
-    let Some(layout) = read_layout(stores, table_dir, None, None).await? else { return Ok(None) };
+    let Some(layout) = read_layout(stores, table_dir).await? else { return Ok(None) };
     Ok(Some((layout.arrow_schema()?, layout.partition_columns)))
 }
 
-/// Returns the layout of a version of the table in a directory, if there is one. Fails if the operation `rewriter` cannot
+/// Returns the layout of the table in a directory, if there is one.
+pub async fn read_layout(stores: &StoreRegistry, table_dir: &str) -> Result<Option<DeltaLayout>, DataError> {
+    with_table(stores, table_dir, |table, _| Ok(table.as_deref().map(DeltaLayout::from_snapshot))).await
+}
+
+/// Returns the features of a version of the table in a directory, if there is one. Fails if the operation `rewriter` cannot
 /// rewrite its files.
-pub async fn read_layout(
+pub async fn read_change_features(
     stores: &StoreRegistry,
     table_dir: &str,
     version: Option<u64>,
     rewriter: Option<ChangeOperation>,
-) -> Result<Option<DeltaLayout>, DataError> {
+) -> Result<Option<ChangeFeatures>, DataError> {
     with_version(stores, table_dir, version, move |table, _| {
-        let Some(snapshot) = table else { return Ok(None) };
-        if let Some(operation) = rewriter {
-            features::check_rewritable(&snapshot, operation)?;
-        }
-        Ok(Some(DeltaLayout::from_snapshot(&snapshot)))
+        Ok(table.map(|table| ChangeFeatures::new(&table, rewriter)).transpose()?)
     })
     .await
 }
 
-/// Returns the locations of the files that `OPTIMIZE` rewrites in the partitions that satisfy `filter`: those with deleted
-/// rows, and the small ones unless they are alone.
-pub async fn plan_compaction(
-    stores: &StoreRegistry,
-    table_dir: &str,
-    version: Option<u64>,
-    filter: Arc<dyn PartitionFilter>,
-) -> Result<BTreeSet<String>, DataError> {
+/// Returns the files of a version.
+pub(super) async fn list_files(stores: &StoreRegistry, table_dir: &str, version: u64) -> Result<Vec<DeltaDataFile>, DataError> {
     let log_stores = stores.clone();
-    with_version(stores, table_dir, version, move |table, engine| {
-        let snapshot = require_table(table)?;
-        let layout = DeltaLayout::from_snapshot(&snapshot);
-        let mut groups: BTreeMap<PartitionText, Vec<DeltaDataFile>> = BTreeMap::new();
-        for file in active_files(&log_stores, &snapshot, engine)? {
-            if file.size < SMALL_FILE_BYTES || file.deletion_vector.is_some() {
-                groups.entry(layout.order_partition_values(&file.partition_values)).or_default().push(file);
-            }
-        }
-        groups.retain(|_, files| files.len() > 1 || files[0].deletion_vector.is_some());
-
-        let (partitions, groups): (Vec<_>, Vec<_>) = groups.into_iter().unzip();
-        let selected = engine.runtime.block_on(filter.select(parse_partitions(&layout.partition_schema()?, &partitions)?))?;
-        let files = selected.into_iter().flat_map(|index| &groups[index as usize]);
-        Ok(files.map(|file| url_to_location(&file.url)).collect::<Result<BTreeSet<_>, _>>()?)
+    with_version(stores, table_dir, Some(version), move |table, engine| {
+        Ok(active_files(&log_stores, &require_table(table)?, engine)?)
     })
     .await
 }
@@ -137,7 +120,13 @@ pub async fn plan_layout(
 ) -> Result<DeltaLayout, DataError> {
     with_table(stores, table_dir, move |table, engine| {
         let table = table.as_deref();
+        let statement = table.filter(|_| options.options.is_statement).map(StatementLayout::new);
+        let rows = match statement {
+            Some(_) => Arc::new(rows.project(&list_visible(&rows)).map_err(KernelError::from)?),
+            None => rows,
+        };
         let mut layout = choose_layout(table, &rows, &options)?;
+        layout.statement = statement;
         layout.file_schema(rows)?;
         layout.indexed_columns = statistics::indexed_columns(&layout, table.map(|snapshot| (snapshot, engine)))?;
         Ok(layout)
@@ -174,6 +163,11 @@ fn choose_layout(table: Option<&Snapshot>, rows: &Schema, write: &DeltaWriteOpti
         (Some(snapshot), None) => DeltaLayout::from_snapshot(snapshot),
         (Some(snapshot), Some(mode)) => evolution::evolve(snapshot, own_layout()?, mode)?,
     };
+    if table.is_some_and(|table| table.table_configuration().is_feature_enabled(&TableFeature::ChangeDataFeed))
+        || write.options.properties.get(change_feed::FEED_PROPERTY).is_some_and(|flag| flag == "true")
+    {
+        change_feed::check_column_names(&layout.schema)?;
+    }
     if !write.partition_by.is_empty() && write.partition_by != layout.partition_columns {
         let message = format!("this Delta table is partitioned by [{}]", layout.partition_columns.join(", "));
         return Err(JobError::at("", message).hint("remove `partition_by`, or set `schema_mode: overwrite`"));
@@ -233,7 +227,7 @@ where
         let text = actions.iter().map(|action| action.to_string() + "\n").collect::<String>();
         // If the version exists, another writer committed first. That may be an earlier attempt of this run, which the next
         // iteration checks.
-        if stores.put_if_absent(&conflicts::locate_commit(table_dir, version), text.into()).await? {
+        if stores.put_if_absent(&locate_commit(table_dir, version), text.into()).await? {
             if version == 0 {
                 listing.remember_start(0);
             } else if needs_checkpoint {
@@ -259,12 +253,12 @@ fn next_version(
     location: &str,
 ) -> Result<Option<NextVersion>, WriteError> {
     let table_changed_error = || {
-        JobError::at("", "the schema or partitioning of this Delta table changed while the rows were being written")
+        JobError::at("", "the schema, partitioning or constraints of this Delta table changed while the rows were being written")
             .hint("run the job again")
     };
     let Some(snapshot) = table else {
         if pending.options.scope.read.is_some() {
-            return Err(conflicts::conflict_error("the table was removed").into());
+            return Err(conflict_error("the table was removed").into());
         }
         // The first rows of a table must satisfy `replace_where` too.
         select_partitions(&pending.layout, engine, &pending.options, &pending.files, Vec::new())?;
@@ -289,15 +283,16 @@ fn next_version(
         return Ok(None);
     }
     if pending.options.options.creates_table {
-        return Err(conflicts::conflict_error("another writer has created the table").into());
+        return Err(conflict_error("another writer has created the table").into());
     }
-    features::check_writable(&snapshot)?;
+    features::check_writable(&snapshot, pending.options.options.is_statement)?;
     engine.runtime.block_on(conflicts::check(stores, location, &snapshot, &pending.options.scope))?;
 
     // Statistics are optional, so the files stay valid if other columns are indexed by now.
     let mut current = DeltaLayout::from_snapshot(&snapshot);
     current.indexed_columns.clone_from(&pending.layout.indexed_columns);
     current.schema_change.clone_from(&pending.layout.schema_change);
+    current.statement.clone_from(&pending.layout.statement);
     let metadata = snapshot.table_configuration().metadata();
     if current != pending.layout && pending.layout.schema_change.as_ref().is_none_or(|change| change.previous != *metadata) {
         return Err(table_changed_error().into());
@@ -329,7 +324,7 @@ fn replaced_files(
         let mut files = active_files(stores, snapshot, engine)?;
         files.retain(|file| url_to_location(&file.url).is_ok_and(|location| rewrite.removed.contains(&location)));
         if files.len() != rewrite.removed.len() {
-            return Err(conflicts::conflict_error("a file that this job rewrites is no longer in the table").into());
+            return Err(conflict_error("a file that this job rewrites is no longer in the table").into());
         }
         return Ok(files);
     }
@@ -348,9 +343,9 @@ fn replaced_files(
         return Err(error.hint("set `mode: append` (`--mode append`)").into());
     }
     // Rows of other writers may be replaced only in overwrite mode.
-    let other_writers_file = files.iter().find(|file| file.writer.as_ref() != Some(&options.writer));
+    let other_writers_file = files.iter().find(|file| file.writer() != Some(&options.writer));
     let Some(other_writers_file) = other_writers_file.filter(|_| options.mode == WriteMode::ReplaceOwn) else { return Ok(files) };
-    let message = match &other_writers_file.writer {
+    let message = match other_writers_file.writer() {
         Some(other) => format!("this Delta table has rows that were written by `{other}`, not by `{}`", options.writer),
         None => format!("this Delta table has rows that are not marked as written by `{}`", options.writer),
     };
@@ -389,7 +384,7 @@ pub(super) async fn with_table<T: Send + 'static>(
 
 /// Returns the snapshot of a table that existed a moment ago.
 pub(super) fn require_table(table: Option<SnapshotRef>) -> Result<SnapshotRef, JobError> {
-    table.ok_or_else(|| conflicts::conflict_error("the table was removed"))
+    table.ok_or_else(|| conflict_error("the table was removed"))
 }
 
 /// Like [`with_table`], for any version.

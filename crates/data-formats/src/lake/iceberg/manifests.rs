@@ -13,8 +13,13 @@ use sheaf_data_storage::stores::StoreRegistry;
 use super::avro::{AvroColumn, decode_file};
 use crate::inference::schema_tasks::SchemaTask;
 
-/// The status of an entry that records the removal of a file.
-const DELETED_STATUS: i32 = 2;
+/// The effect that the snapshot which has written a manifest had on a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EntryStatus {
+    Existing,
+    Added,
+    Deleted,
+}
 
 /// An entry of a manifest list.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -27,6 +32,31 @@ pub(super) struct ManifestReference {
     /// The range of each field of the partition spec. Workers do not need them.
     #[serde(skip)]
     pub(super) partitions: Vec<PartitionRange>,
+    /// Format version 1 need not have it.
+    #[serde(skip)]
+    pub(super) summary: Option<ManifestSummary>,
+}
+
+/// The part of a manifest list's entry that only a writer needs.
+#[derive(Clone, Default)]
+pub(super) struct ManifestSummary {
+    pub(super) bytes: i64,
+    pub(super) min_sequence_number: i64,
+    /// The snapshot that has written the manifest.
+    pub(super) snapshot_id: i64,
+    /// The numbers of files and of their rows, by [`EntryStatus`].
+    pub(super) files: [i64; 3],
+    pub(super) rows: [i64; 3],
+}
+
+impl ManifestSummary {
+    pub(super) fn count_live_files(&self) -> i64 {
+        self.files[EntryStatus::Existing as usize] + self.files[EntryStatus::Added as usize]
+    }
+
+    pub(super) fn count_live_rows(&self) -> i64 {
+        self.rows[EntryStatus::Existing as usize] + self.rows[EntryStatus::Added as usize]
+    }
 }
 
 /// The values of one partition field in a manifest. The binary bounds leave out null and NaN.
@@ -38,21 +68,25 @@ pub(super) struct PartitionRange {
     pub(super) upper: Option<Vec<u8>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum FileContent {
+    #[default]
     Data,
     PositionDeletes,
-    DeletionVector { offset: u64, length: u64 },
+    DeletionVector {
+        offset: u64,
+        length: u64,
+    },
     EqualityDeletes,
 }
 
 /// A live data file or delete file.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ManifestEntry {
     /// The location as the writer recorded it, which is also how delete files refer to a data file.
     pub(super) path: String,
     pub(super) content: FileContent,
-    format: String,
+    pub(super) format: String,
     is_encrypted: bool,
     pub(super) sequence_number: i64,
     pub(super) spec_id: i32,
@@ -64,11 +98,17 @@ pub(crate) struct ManifestEntry {
     /// The only data file to which a delete file applies.
     pub(super) referenced_file: Option<String>,
     pub(super) statistics: FileStatistics,
+    /// The remaining fields are only copied to another manifest.
+    pub(super) bytes: u64,
+    pub(super) snapshot_id: i64,
+    pub(super) file_sequence_number: i64,
+    pub(super) sort_order_id: Option<i64>,
 }
 
 /// The statistics of a file's columns, by field ID.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct FileStatistics {
+    pub(super) value_counts: Vec<(i32, u64)>,
     pub(super) null_counts: Vec<(i32, u64)>,
     pub(super) nan_counts: Vec<(i32, u64)>,
     pub(super) lower_bounds: PackedBounds,
@@ -76,6 +116,17 @@ pub(super) struct FileStatistics {
 }
 
 impl ManifestEntry {
+    /// Returns the entry of a new Parquet file.
+    pub(super) fn new(
+        path: String,
+        rows: u64,
+        bytes: u64,
+        partition: BTreeMap<i32, Option<Vec<u8>>>,
+        statistics: FileStatistics,
+    ) -> Self {
+        Self { path, format: "PARQUET".to_owned(), rows, bytes, partition, statistics, ..Self::default() }
+    }
+
     /// Rejects a file that is encrypted or has another format.
     pub(super) fn check_readable(&self, format: &str) -> Result<(), DataError> {
         let feature = match (self.is_encrypted, self.format.eq_ignore_ascii_case(format)) {
@@ -97,6 +148,16 @@ pub(super) struct PackedBounds {
 }
 
 impl PackedBounds {
+    pub(super) fn insert(&mut self, field_id: i32, bound: &[u8]) {
+        let start = self.bytes.len() as u32;
+        self.bytes.extend_from_slice(bound);
+        self.ranges.push((field_id, start, self.bytes.len() as u32));
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (i32, &[u8])> {
+        self.ranges.iter().map(|(id, start, end)| (*id, &self.bytes[*start as usize..*end as usize]))
+    }
+
     pub(super) fn get(&self, field_id: i32) -> Option<&[u8]> {
         let (_, start, end) = self.ranges.iter().find(|(id, ..)| *id == field_id)?;
         self.bytes.get(*start as usize..*end as usize)
@@ -122,9 +183,7 @@ impl<'b> StatisticColumn<'b> {
     fn read_bounds(&self, row: usize) -> PackedBounds {
         let mut bounds = PackedBounds::default();
         for (id, value) in self.pairs.element_rows(row).filter_map(|pair| self.keys.integer(pair).zip(self.values.bytes(pair))) {
-            let start = bounds.bytes.len() as u32;
-            bounds.bytes.extend_from_slice(value);
-            bounds.ranges.push((id, start, bounds.bytes.len() as u32));
+            bounds.insert(id, value);
         }
         bounds
     }
@@ -149,6 +208,19 @@ fn convert_references(batch: AvroColumn<'_>) -> Result<Vec<ManifestReference>, S
         lower: lower_bound.bytes(row).map(<[u8]>::to_vec),
         upper: upper_bound.bytes(row).map(<[u8]>::to_vec),
     };
+    let [bytes, min_sequence_number, snapshot_id] = [501, 516, 503].map(|id| batch.field(id));
+    let counts = [[505, 504, 506], [513, 512, 514]].map(|ids| ids.map(|id| batch.field(id)));
+    let summarize = |row: usize| {
+        let [files, rows] =
+            counts.map(|[existing, added, deleted]| Some([existing.integer(row)?, added.integer(row)?, deleted.integer(row)?]));
+        Some(ManifestSummary {
+            bytes: bytes.integer(row)?,
+            min_sequence_number: min_sequence_number.integer(row).unwrap_or(0),
+            snapshot_id: snapshot_id.integer(row)?,
+            files: files?,
+            rows: rows?,
+        })
+    };
     let convert = |row| -> Result<ManifestReference, String> {
         if key_metadata.bytes(row).is_some_and(|key| !key.is_empty()) {
             return Err("the table uses encryption, which is not supported".to_owned());
@@ -159,6 +231,7 @@ fn convert_references(batch: AvroColumn<'_>) -> Result<Vec<ManifestReference>, S
             sequence_number: sequence_number.integer(row).unwrap_or(0),
             lists_deletes: content.integer::<i64>(row).is_some_and(|content| content != 0),
             partitions: partitions.element_rows(row).map(convert_range).collect(),
+            summary: summarize(row),
         })
     };
     (0..batch.count_rows()).map(convert).collect()
@@ -200,6 +273,9 @@ fn convert_entries(batch: AvroColumn<'_>, manifest: &ManifestReference) -> Resul
     let referenced_file = file.field(143);
     let content_offset = file.field(144);
     let content_size = file.field(145);
+    let [snapshot_id, file_sequence_number] = [1, 4].map(|id| batch.field(id));
+    let [bytes, sort_order_id] = [104, 140].map(|id| file.field(id));
+    let value_counts = StatisticColumn::new(file.field(109), 119);
     let null_counts = StatisticColumn::new(file.field(110), 121);
     let lower_bounds = StatisticColumn::new(file.field(125), 126);
     let upper_bounds = StatisticColumn::new(file.field(128), 129);
@@ -207,7 +283,7 @@ fn convert_entries(batch: AvroColumn<'_>, manifest: &ManifestReference) -> Resul
 
     let mut entries = Vec::with_capacity(batch.count_rows());
     for row in 0..batch.count_rows() {
-        if status.integer::<i32>(row).ok_or("`status` is missing")? == DELETED_STATUS {
+        if status.integer::<i32>(row).ok_or("`status` is missing")? == EntryStatus::Deleted as i32 {
             continue;
         }
         let format = format.text(row).ok_or("`file_format` is missing")?;
@@ -235,7 +311,12 @@ fn convert_entries(batch: AvroColumn<'_>, manifest: &ManifestReference) -> Resul
             partition_key: partition.iter().map(|(_, values)| values.to_key(row)).collect(),
             rows: record_count.integer(row).ok_or("`record_count` is missing or negative")?,
             referenced_file: referenced_file.text(row).map(str::to_owned),
+            bytes: bytes.integer(row).unwrap_or(0),
+            snapshot_id: snapshot_id.integer(row).or(manifest.summary.as_ref().map(|summary| summary.snapshot_id)).unwrap_or(0),
+            file_sequence_number: file_sequence_number.integer(row).unwrap_or(manifest.sequence_number),
+            sort_order_id: sort_order_id.integer(row),
             statistics: FileStatistics {
+                value_counts: value_counts.read_counts(row),
                 null_counts: null_counts.read_counts(row),
                 nan_counts: nan_counts.read_counts(row),
                 lower_bounds: lower_bounds.read_bounds(row),

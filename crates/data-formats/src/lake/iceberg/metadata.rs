@@ -1,9 +1,10 @@
 //! Iceberg table metadata: the JSON document that lists schemas, partition specs and snapshots, and time travel in it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use chrono::DateTime;
 use serde::Deserialize;
+use serde_json::{Value, json};
 use sheaf_errors::JobError;
 use sheaf_table_spec::TableFormat;
 use sheaf_table_spec::table_version::{TableVersion, VersionSelector, unavailable_version};
@@ -29,6 +30,8 @@ pub(super) struct TableMetadata {
     current_schema_id: Option<i32>,
     #[serde(default)]
     pub(super) partition_specs: Vec<PartitionSpec>,
+    #[serde(default)]
+    pub(super) default_spec_id: i32,
     #[serde(default)]
     pub(super) properties: TableProperties,
     current_snapshot_id: Option<i64>,
@@ -57,7 +60,7 @@ pub(super) struct SnapshotMetadata {
     #[serde(default)]
     sequence_number: i64,
     timestamp_ms: i64,
-    summary: Option<SnapshotSummary>,
+    summary: Option<BTreeMap<String, Value>>,
     schema_id: Option<i32>,
     pub(super) manifest_list: Option<String>,
     /// The predecessor of `manifest_list` in format version 1.
@@ -66,18 +69,12 @@ pub(super) struct SnapshotMetadata {
     key_id: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct SnapshotSummary {
-    added_data_files: Option<serde_json::Value>,
-    total_data_files: Option<serde_json::Value>,
-}
-
 impl SnapshotMetadata {
     /// Returns whether the snapshot starts a new history, as that of `REPLACE TABLE` does.
     fn is_replacement(&self) -> bool {
-        let summary = self.summary.as_ref().filter(|summary| summary.total_data_files.is_some());
-        self.parent_snapshot_id.is_none() && summary.is_some_and(|summary| summary.added_data_files == summary.total_data_files)
+        let summary = self.summary.as_ref().filter(|summary| summary.contains_key("total-data-files"));
+        self.parent_snapshot_id.is_none()
+            && summary.is_some_and(|summary| summary.get("added-data-files") == summary.get("total-data-files"))
     }
 }
 
@@ -141,6 +138,26 @@ impl TableMetadata {
         let table_id = self.table_uuid.clone().unwrap_or_default();
         let version = TableVersion { format: TableFormat::Iceberg, table_id, version: snapshot_id, schema_id: Some(schema_id) };
         Ok(SelectedVersion { version, snapshot, schema })
+    }
+
+    /// Returns a row of `DESCRIBE HISTORY` for each snapshot, from the newest on.
+    pub(super) fn describe_snapshots(&self) -> Vec<Value> {
+        let mut snapshots: Vec<&SnapshotMetadata> = self.snapshots.iter().flatten().collect();
+        snapshots.sort_by_key(|snapshot| std::cmp::Reverse((snapshot.timestamp_ms, snapshot.sequence_number)));
+        let describe = |snapshot: &SnapshotMetadata| {
+            let to_text =
+                |(key, value): (&String, &Value)| (key.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+            let mut summary: BTreeMap<String, String> = snapshot.summary.iter().flatten().map(to_text).collect();
+            json!({
+                "version": snapshot.snapshot_id,
+                "timestamp": snapshot.timestamp_ms.saturating_mul(1000),
+                "operation": summary.remove("operation"),
+                "readVersion": snapshot.parent_snapshot_id,
+                "engineInfo": summary.remove("engine-name"),
+                "operationMetrics": summary,
+            })
+        };
+        snapshots.into_iter().map(describe).collect()
     }
 
     fn find_snapshot(&self, id: i64) -> Option<&SnapshotMetadata> {

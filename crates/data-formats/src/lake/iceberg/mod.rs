@@ -2,20 +2,28 @@
 //!
 //! `locations` or `rest` finds the table's `metadata`, which selects a snapshot and a `schema`. `manifests` lists the
 //! snapshot's files, `skipping` excludes those that a query does not need, and `deletes` assigns delete files to the rest.
+//!
+//! [`write`] commits to tables of format version 2, whose files follow a [`layout`].
 
 mod avro;
+mod definition;
 mod deletes;
+pub mod layout;
 mod locations;
+mod manifest_writer;
 mod manifests;
 mod metadata;
 mod partitions;
 mod rest;
 mod schema;
 mod skipping;
+mod transforms;
 mod values;
+pub mod write;
 
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use arrow::datatypes::DataType;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use sheaf_data_storage::error::DataError;
@@ -27,6 +35,7 @@ use sheaf_table_spec::table_version::{TableVersion, unavailable_version};
 
 use crate::inference::schema_tasks::TaskRunner;
 use crate::inference::schema_workers::InferenceContext;
+use crate::lake::delta::history;
 use crate::lake::snapshot::{FilterPlanner, NestedPartitionValue, SnapshotFile, TableSnapshot};
 use deletes::DeleteIndex;
 use locations::TableLocations;
@@ -35,6 +44,7 @@ pub(crate) use locations::is_metadata_file;
 pub(crate) use manifests::ManifestTask;
 use manifests::{FileContent, FileStatistics, ManifestEntry, ManifestReference};
 use metadata::{SnapshotMetadata, TableMetadata};
+use rest::CatalogTableName;
 pub use rest::list_catalog_tables;
 use schema::{PrimitiveColumns, PrimitiveFields};
 use skipping::MetadataPruner;
@@ -47,6 +57,29 @@ pub(crate) async fn resolve_version(
     job_path: &str,
 ) -> Result<TableVersion, DataError> {
     Ok(load_metadata(stores, table, job_path).await?.0.select(table.select_version()?, job_path)?.version)
+}
+
+/// Returns a table's newest `limit` snapshots, with the columns of a Delta table's history.
+pub(crate) async fn read_history(
+    stores: &StoreRegistry,
+    table: &TableSpec,
+    limit: usize,
+    job_path: &str,
+) -> Result<RecordBatch, DataError> {
+    let rows = load_metadata(stores, table, job_path).await?.0.describe_snapshots();
+    history::to_batch(&Arc::new(history::history_schema()), &rows[..limit.min(rows.len())])
+}
+
+/// Returns the columns from which the partitions of a table's new rows follow.
+pub async fn list_partition_columns(stores: &StoreRegistry, table: &TableSpec, job_path: &str) -> Result<Vec<String>, DataError> {
+    let (metadata, _) = &*load_metadata(stores, table, job_path).await?;
+    let columns = metadata.select(table.select_version()?, job_path)?.schema;
+    let spec = partitions::find_spec(&metadata.partition_specs, metadata.default_spec_id);
+    Ok(spec
+        .map(|spec| layout::IcebergLayout::new("", columns, spec))
+        .transpose()?
+        .map(|layout| layout.partition_columns)
+        .unwrap_or_default())
 }
 
 /// Reads the schema and the files of the version that a table selects, without those that the filter of `planner` excludes.
@@ -119,7 +152,14 @@ async fn read_metadata(
         let error = JobError::at(job_path, format!("connection `{connection}` is an Iceberg catalog, which cannot run a query"));
         return Err(error.hint("set `table: NAMESPACE.TABLE`").into());
     };
-    let metadata = rest::load_table(stores, connection, name, job_path).await?;
+    let name = CatalogTableName::parse(connection, name, job_path)?;
+    let Some(text) = name.load(stores).await? else {
+        let error = JobError::at(job_path, format!("the catalog `{connection}` has no table `{}`", name.qualified));
+        return Err(error.hint(format!("list its tables with SHOW TABLES IN {connection}.{}", name.split().0)).into());
+    };
+    let config = stores.resolve_connection(connection).await?;
+    let metadata =
+        TableMetadata::parse(text.as_bytes()).map_err(|reason| DataError::input(name.to_string(), config.redact(&reason)))?;
     let locations = TableLocations::new(stores, &metadata, None)?;
     Ok((metadata, locations))
 }

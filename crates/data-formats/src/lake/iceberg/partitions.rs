@@ -24,7 +24,9 @@ pub(super) struct PartitionSpec {
 pub(super) struct PartitionField {
     field_id: Option<i32>,
     pub(super) source_id: Option<i32>,
-    transform: String,
+    #[serde(default)]
+    pub(super) name: String,
+    pub(super) transform: String,
 }
 
 pub(super) fn find_spec(specs: &[PartitionSpec], spec_id: i32) -> Option<&PartitionSpec> {

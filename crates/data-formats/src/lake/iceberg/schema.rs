@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
-use serde::Deserialize;
+use delta_kernel::schema::{ArrayType, DataType as DeltaType, MapType, StructField};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::values::PrimitiveType;
@@ -23,31 +24,47 @@ pub(super) type PrimitiveFields = BTreeMap<i32, (Vec<String>, PrimitiveType)>;
 /// The names that fields have in files without field IDs, by field ID.
 type NameMapping = HashMap<i32, Vec<String>>;
 
-#[derive(Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct TableSchema {
     #[serde(default)]
     pub(super) schema_id: i32,
-    fields: Vec<SchemaField>,
+    pub(super) fields: Vec<SchemaField>,
 }
 
-#[derive(Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-struct SchemaField {
-    id: i32,
-    name: String,
+pub(super) struct SchemaField {
+    pub(super) id: i32,
+    pub(super) name: String,
+    #[serde(default)]
+    pub(super) required: bool,
     #[serde(rename = "type")]
-    field_type: FieldType,
+    pub(super) field_type: FieldType,
     initial_default: Option<Value>,
 }
 
-#[derive(Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged, rename_all_fields = "kebab-case")]
-enum FieldType {
+pub(super) enum FieldType {
     Primitive(String),
-    Struct { fields: Vec<SchemaField> },
-    List { element_id: i32, element: Box<FieldType> },
-    Map { key_id: i32, key: Box<FieldType>, value_id: i32, value: Box<FieldType> },
+    Struct {
+        fields: Vec<SchemaField>,
+    },
+    List {
+        element_id: i32,
+        element: Box<FieldType>,
+        #[serde(default)]
+        element_required: bool,
+    },
+    Map {
+        key_id: i32,
+        key: Box<FieldType>,
+        value_id: i32,
+        value: Box<FieldType>,
+        #[serde(default)]
+        value_required: bool,
+    },
 }
 
 #[derive(Deserialize)]
@@ -108,6 +125,11 @@ fn has_mapped_parents(field: &SnapshotField, parent: Option<i32>, parents: &Hash
 }
 
 impl SchemaField {
+    /// Returns the field of a Delta table that has the same values, if there is one.
+    pub(super) fn to_delta(&self) -> Option<StructField> {
+        Some(StructField::new(&self.name, self.field_type.to_delta()?, !self.required))
+    }
+
     fn to_spec(&self) -> ColumnSpec {
         let name = self.name.clone();
         match self.to_arrow() {
@@ -137,6 +159,27 @@ impl SchemaField {
 }
 
 impl FieldType {
+    fn to_delta(&self) -> Option<DeltaType> {
+        Some(match self {
+            Self::Primitive(name) => match name.as_str() {
+                "int" => DeltaType::INTEGER,
+                "timestamp" => DeltaType::TIMESTAMP_NTZ,
+                "timestamptz" => DeltaType::TIMESTAMP,
+                // The other names are the same in both formats.
+                _ => serde_json::from_value(name.replace(' ', "").into())
+                    .ok()
+                    .filter(|known| matches!(known, DeltaType::Primitive(_)))?,
+            },
+            Self::Struct { fields } => {
+                DeltaType::try_struct_type(fields.iter().map(SchemaField::to_delta).collect::<Option<Vec<_>>>()?).ok()?
+            }
+            Self::List { element, element_required, .. } => ArrayType::new(element.to_delta()?, !element_required).into(),
+            Self::Map { key, value, value_required, .. } => {
+                MapType::new(key.to_delta()?, value.to_delta()?, !value_required).into()
+            }
+        })
+    }
+
     fn to_primitive(&self) -> Option<PrimitiveType> {
         match self {
             Self::Primitive(name) => PrimitiveType::parse(name),
@@ -164,8 +207,8 @@ impl FieldType {
         let children = match self {
             Self::Primitive(_) => Vec::new(),
             Self::Struct { fields } => fields.iter().map(|field| field.identify(mapping)).collect(),
-            Self::List { element_id, element } => vec![element.identify(*element_id, "element", mapping)],
-            Self::Map { key_id, key, value_id, value } => {
+            Self::List { element_id, element, .. } => vec![element.identify(*element_id, "element", mapping)],
+            Self::Map { key_id, key, value_id, value, .. } => {
                 vec![key.identify(*key_id, "key", mapping), value.identify(*value_id, "value", mapping)]
             }
         };

@@ -18,6 +18,27 @@ pub(super) fn decode_integer(bytes: &[u8]) -> Option<i64> {
     narrow.map(i64::from).or(<[u8; 8]>::try_from(bytes).ok().map(i64::from_le_bytes))
 }
 
+/// Encodes a bound or a partition value. Returns `None` for null, and for a type that is not written.
+pub(super) fn encode_binary(value: &ScalarValue) -> Option<Vec<u8>> {
+    use ScalarValue as V;
+    Some(match value {
+        V::Boolean(flag) => vec![u8::from((*flag)?)],
+        V::Int32(number) | V::Date32(number) => (*number)?.to_le_bytes().to_vec(),
+        V::Int64(number) | V::TimestampMicrosecond(number, _) => (*number)?.to_le_bytes().to_vec(),
+        V::Float32(number) => (*number)?.to_le_bytes().to_vec(),
+        V::Float64(number) => (*number)?.to_le_bytes().to_vec(),
+        V::Decimal128(number, ..) => {
+            // It has the fewest bytes that keep its sign.
+            let number = (*number)?;
+            let spare_bits = if number < 0 { number.leading_ones() } else { number.leading_zeros() } - 1;
+            number.to_be_bytes()[spare_bits as usize / 8..].to_vec()
+        }
+        V::Utf8(text) => text.clone()?.into_bytes(),
+        V::Binary(bytes) => bytes.clone()?,
+        _ => return None,
+    })
+}
+
 impl PrimitiveType {
     pub(super) fn parse(name: &str) -> Option<Self> {
         Some(Self(match name {

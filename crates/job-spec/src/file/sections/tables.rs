@@ -32,6 +32,7 @@ const TABLE: MapGrammar = MapGrammar {
         "time",
         "version",
         "as_of",
+        "changes_from",
         "row_position",
         "connection",
         "table",
@@ -192,7 +193,7 @@ fn read_table_options(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path:
     Some(())
 }
 
-/// Reads `version` and `as_of`.
+/// Reads `version`, `as_of` and `changes_from`.
 fn read_version(reader: &mut JobFileReader<'_>, node: &YamlNode, fields: &MapFields<'_>, table: &mut TableSpec) -> Option<()> {
     if let Some(node) = fields.get("version") {
         table.version = Some(reader.integer(node, &fields.path_of("version"), i64::MIN.into(), i64::MAX.into())? as i64);
@@ -201,7 +202,15 @@ fn read_version(reader: &mut JobFileReader<'_>, node: &YamlNode, fields: &MapFie
     if let Some(node) = fields.get("as_of") {
         table.as_of = Some(reader.name(node, &path)?);
     }
-    if let Err(error) = table.select_version() {
+    if let Some(node) = fields.get("changes_from") {
+        let path = fields.path_of("changes_from");
+        table.changes_from = Some(match &node.value {
+            YamlValue::Scalar { text, .. } if text.parse::<u64>().is_ok() => text.clone(),
+            _ => reader.name(node, &path)?,
+        });
+    }
+    if let Err(error) = table.select_version().and(table.select_first_change()) {
+        let path = if error.path.ends_with("as_of") { path } else { fields.path_of("changes_from") };
         let span = reader.span_of(&path, node);
         reader.error(span, &path, error.message).set_hint(error.hint.unwrap_or_default());
     }
@@ -210,7 +219,9 @@ fn read_version(reader: &mut JobFileReader<'_>, node: &YamlNode, fields: &MapFie
 
 /// Reads a view, which cannot have file options.
 fn read_view(reader: &mut JobFileReader<'_>, node: &YamlNode, fields: &MapFields<'_>, table: &mut TableSpec) -> Option<()> {
-    for key in ["path", "format", "csv", "excel", "schema", "row_position", "file_path", "spark", "version", "as_of"] {
+    for key in
+        ["path", "format", "csv", "excel", "schema", "row_position", "file_path", "spark", "version", "as_of", "changes_from"]
+    {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` cannot be used with `sql`, because a view has no files");
             reader
@@ -289,6 +300,10 @@ pub fn schema() -> Value {
                     "csv": csv::schema(),
                     "excel": excel::schema(),
                     "version": {"type": ["integer", "string"], "description": "The Delta version or Iceberg snapshot ID to read"},
+                    "changes_from": {
+                        "type": ["integer", "string"],
+                        "description": "Read the change data feed of a Delta table, from this version, date or time on"
+                    },
                     "as_of": {"type": "string", "description": "Read the version that was current at this date or time"},
                     "row_position": {"type": "string", "description": "An additional column that numbers the rows in file order"},
                     "schema": {"type": "object", "additionalProperties": {"oneOf": [

@@ -2,8 +2,9 @@
 //!
 //! A process keeps one session per connection, and opens another when the catalog rejects its token. Requests go only to
 //! the configured addresses: redirects, and addresses in replies, are not followed. A server may echo a request, so the
-//! errors here have the status of a reply and never its text.
+//! errors here have the status of a reply and the name of its error, and never its text.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +12,10 @@ use bytes::Bytes;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::{Client, RequestBuilder};
+use reqwest::{Client, Method, RequestBuilder};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use sheaf_data_storage::connections::{CONNECTIONS_VARIABLE, ConnectionConfig};
 use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::http_client::{build_http_client, with_form_body};
@@ -36,6 +38,11 @@ struct CatalogSettings {
     token: Option<String>,
     oauth2: Option<OAuthSettings>,
     sigv4: Option<SigningSettings>,
+    /// Further headers of every request.
+    headers: BTreeMap<String, String>,
+    vended_credentials: bool,
+    #[serde(rename = "writable")]
+    _writable: bool,
 }
 
 #[derive(Deserialize)]
@@ -83,33 +90,49 @@ enum Authentication {
 struct CatalogSession {
     client: Client,
     authentication: Authentication,
+    headers: BTreeMap<String, String>,
     /// The URL to which the paths of requests are relative.
     base: String,
     /// The encoded separator between the levels of a namespace.
     separator: String,
 }
 
-/// Reads a resource below a namespace. Returns `None` if it does not exist.
-pub(super) async fn get_in_namespace(
+/// The answer to a request that did not fail.
+pub(super) enum CatalogReply {
+    Content(Bytes),
+    NotFound,
+    /// The table exists already, or does not meet the requirements of a commit.
+    Conflict,
+}
+
+impl CatalogReply {
+    pub(super) fn content(self) -> Option<Bytes> {
+        if let Self::Content(content) = self { Some(content) } else { None }
+    }
+}
+
+/// Reads a resource below a namespace, or posts `body` to it. A request may be sent several times.
+pub(super) async fn send_in_namespace(
     stores: &StoreRegistry,
     config: &ConnectionConfig,
     namespace: &str,
     resource: &str,
-) -> Result<Option<Bytes>, DataError> {
+    body: Option<&Value>,
+) -> Result<CatalogReply, DataError> {
     let levels: Vec<String> = namespace.split('.').map(encode_component).collect();
     let locate = |session: &CatalogSession| format!("namespaces/{}/{resource}", levels.join(&session.separator));
     // A changed address or secret starts a new session.
     let key = ContentKey::for_description(&format!("Iceberg catalog {}", serde_json::json!(config)));
     let cached = stores.summary_cache().get(key).and_then(|session| session.downcast::<CatalogSession>().ok());
     if let Some(session) = cached {
-        let reply = session.get(config, &locate(&session)).await;
+        let reply = session.send(config, &locate(&session), body).await;
         if !matches!(reply, Err(DataError::Denied { .. })) {
             return reply;
         }
     }
     let session = Arc::new(CatalogSession::open(config).await?);
     stores.summary_cache().insert(key, Arc::<CatalogSession>::clone(&session), SESSION_BYTES);
-    session.get(config, &locate(&session)).await
+    session.send(config, &locate(&session), body).await
 }
 
 impl CatalogSession {
@@ -117,7 +140,7 @@ impl CatalogSession {
         let invalid = |reason: &str| settings_error(config, reason);
         // The parser quotes an unexpected string, which may be a secret under a wrong key.
         let settings: CatalogSettings = config.settings.parse_as().map_err(|reason| match reason.contains('"') {
-            true => invalid("a setting has the wrong type: `oauth2` and `sigv4` are objects, and `allow_http` is a boolean"),
+            true => invalid("a setting has the wrong type: `oauth2` and `sigv4` are objects, and `allow_http`, `writable` and `vended_credentials` are booleans"),
             false => invalid(&reason),
         })?;
         let base = format!("{}/v1", config.uri.trim_end_matches('/'));
@@ -139,11 +162,15 @@ impl CatalogSession {
             }
             _ => return Err(invalid("`token`, `oauth2` and `sigv4` are mutually exclusive")),
         };
-        let mut session = Self { client, authentication, base, separator: "%1F".to_owned() };
+        let mut headers = settings.headers;
+        headers.extend(
+            settings.vended_credentials.then(|| ("X-Iceberg-Access-Delegation".to_owned(), "vended-credentials".to_owned())),
+        );
+        let mut session = Self { client, authentication, headers, base, separator: "%1F".to_owned() };
 
         let query =
             settings.warehouse.map(|warehouse| format!("?warehouse={}", encode_component(&warehouse))).unwrap_or_default();
-        let reply = session.get(config, &format!("config{query}")).await?;
+        let reply = session.send(config, &format!("config{query}"), None).await?.content();
         let reply = reply.ok_or_else(|| invalid("no catalog was found for this `uri` and `warehouse`"))?;
         let reply: ConfigReply = parse_reply(config, &reply)?;
         let defaults = reply.defaults.unwrap_or_default();
@@ -157,19 +184,25 @@ impl CatalogSession {
         Ok(session)
     }
 
-    async fn get(&self, config: &ConnectionConfig, path: &str) -> Result<Option<Bytes>, DataError> {
+    async fn send(&self, config: &ConnectionConfig, path: &str, body: Option<&Value>) -> Result<CatalogReply, DataError> {
         let url = Url::parse(&format!("{}/{path}", self.base)).map_err(|error| settings_error(config, &error.to_string()))?;
-        with_retries(|| self.get_once(config, &url)).await
+        with_retries(|| self.send_once(config, &url, body)).await
     }
 
-    async fn get_once(&self, config: &ConnectionConfig, url: &Url) -> Result<Option<Bytes>, DataError> {
-        let request = self.client.get(url.clone());
+    async fn send_once(&self, config: &ConnectionConfig, url: &Url, body: Option<&Value>) -> Result<CatalogReply, DataError> {
+        let body = body.map(Value::to_string);
+        let request = match &body {
+            Some(text) => self.client.post(url.clone()).header("Content-Type", "application/json").body(text.clone()),
+            None => self.client.get(url.clone()),
+        };
+        let request = self.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
         let request = match &self.authentication {
             Authentication::Anonymous => request,
             Authentication::Bearer(token) => request.bearer_auth(token),
             Authentication::Signature(signing, provider) => {
                 let credential = provider.get_credential().await.map_err(|error| request_error(config, &error.to_string()))?;
-                let mut signed = HttpRequest::new(HttpRequestBody::empty());
+                let mut signed = HttpRequest::new(body.clone().map_or_else(HttpRequestBody::empty, HttpRequestBody::from));
+                *signed.method_mut() = if body.is_some() { Method::POST } else { Method::GET };
                 *signed.uri_mut() = url.as_str().parse().map_err(|_| settings_error(config, "`uri` or `prefix` is invalid"))?;
                 let authorizer = AwsAuthorizer::new(&credential, &signing.service, &signing.region);
                 authorizer.try_authorize(&mut signed, None).map_err(|error| settings_error(config, &error.to_string()))?;
@@ -194,7 +227,7 @@ async fn request_token(
         ("scope", oauth.scope.as_deref().unwrap_or("catalog")),
     ];
     let reply = with_retries(|| send(config, "OAuth 2 server", with_form_body(client.post(uri), &form))).await?;
-    let reply = reply.ok_or_else(|| settings_error(config, "no token endpoint was found at `oauth2.uri`"))?;
+    let reply = reply.content().ok_or_else(|| settings_error(config, "no token endpoint was found at `oauth2.uri`"))?;
     Ok(parse_reply::<TokenReply>(config, &reply)?.access_token)
 }
 
@@ -213,14 +246,17 @@ async fn with_retries<T, F: Future<Output = Result<T, DataError>>>(mut request: 
     }
 }
 
-async fn send(config: &ConnectionConfig, server: &str, request: RequestBuilder) -> Result<Option<Bytes>, DataError> {
+async fn send(config: &ConnectionConfig, server: &str, request: RequestBuilder) -> Result<CatalogReply, DataError> {
     let failed = |error: reqwest::Error| request_error(config, &format_error_chain(&error.without_url()));
     let response = request.send().await.map_err(failed)?;
     let status = response.status();
-    let answer = format!("the {server} answered {status}");
+    let content = response.bytes().await.map_err(failed)?;
+    let answer =
+        format!("the {server} answered {status}{}", name_error(&content).map(|name| format!(" ({name})")).unwrap_or_default());
     match status.as_u16() {
-        200 => Ok(Some(response.bytes().await.map_err(failed)?)),
-        404 => Ok(None),
+        200 => Ok(CatalogReply::Content(content)),
+        404 => Ok(CatalogReply::NotFound),
+        409 => Ok(CatalogReply::Conflict),
         401 | 403 | 419 => {
             let remedy = format!("check the credentials in {CONNECTIONS_VARIABLE}, and their privileges in the catalog");
             Err(DataError::not_allowed(&describe(config), &answer, &remedy))
@@ -228,6 +264,15 @@ async fn send(config: &ConnectionConfig, server: &str, request: RequestBuilder) 
         408 | 429 | 500.. => Err(request_error(config, &answer)),
         _ => Err(settings_error(config, &answer)),
     }
+}
+
+/// Returns the OAuth 2 error code or the catalog's error type in a reply, if it has one of their usual forms.
+fn name_error(reply: &[u8]) -> Option<String> {
+    let reply: Value = serde_json::from_slice(Some(reply).filter(|text| text.len() <= SESSION_BYTES)?).ok()?;
+    let name = reply["error"].as_str().or(reply["error"]["type"].as_str())?;
+    let is_code = ["invalid_", "unauthorized_", "unsupported_"].iter().any(|start| name.starts_with(start));
+    let is_word = name.len() <= 64 && name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+    (is_word && (is_code || name.ends_with("Exception"))).then(|| name.to_owned())
 }
 
 fn check_uri(uri: &str, allow_http: bool) -> Result<(), &'static str> {

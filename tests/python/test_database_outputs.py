@@ -1,0 +1,122 @@
+"""Jobs that write to PostgreSQL and SQLite, in one transaction that takes effect once."""
+
+import contextlib
+import datetime as dt
+import json
+import shlex
+import sqlite3
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+from database_case import DatabaseCase
+
+import sheaf.spark
+
+
+class Outputs(DatabaseCase):
+    def submit(self, destination, prepare, mode="append", **tables):
+        job = {
+            "version": 1,
+            "name": "load",
+            "prepare": prepare,
+            "write": {"prepared": f"connection://{destination}", "mode": mode},
+        }
+        Path("load.yaml").write_text(json.dumps(job | ({"tables": tables} if tables else {})))
+        return "load.yaml"
+
+    def load(self, *arguments, **tables):
+        self.cluster.finish(self.cluster.submit(self.submit(*arguments, **tables)))
+
+    def assert_refused(self, message, *arguments):
+        done = self.cluster.run(f"submit {self.submit(*arguments)} --watch", None)
+        self.assertNotEqual(done.returncode, 0)
+        self.assertIn(message, " ".join(done.stderr.split()))
+
+    def test_values_arrive_exactly_in_a_new_table(self):
+        moment = dt.datetime(1969, 12, 31, 23, 59, 58, 123456)
+        rows = pa.table(
+            {
+                "id": [1, 2],
+                'a "b"; --': ["ü'\\", None],
+                "x": [0.1, float("-inf")],
+                "amount": pa.array(["-12345678901234567890.10", None]).cast(pa.decimal128(30, 2)),
+                "flag": [True, None],
+                "raw": [b"\xff\x00", b""],
+                "day": [moment.date(), None],
+                "zoned": pa.array([moment, None], pa.timestamp("us", "UTC")),
+                "tags": [["a", None], []],
+            }
+        )
+        pq.write_table(rows, "typed.parquet")
+        self.load("sink/public.typed", "SELECT * FROM t", t="typed.parquet")
+        with self.database.cursor() as cursor:
+            cursor.execute("SELECT * FROM typed ORDER BY id")
+            found = cursor.fetch_arrow_table().to_pylist()
+        self.assertEqual(found, [row | {"amount": row["amount"] and str(row["amount"])} for row in rows.to_pylist()])
+
+    def test_rows_are_appended_and_replaced_by_column_name(self):
+        self.execute("CREATE TABLE scores (n serial, mood mood, score real CHECK (score < 9), id bigint PRIMARY KEY)")
+        self.load("sink/scores", "SELECT 1 AS id, 0.5 AS score, 'calm' AS mood")
+        self.cluster.run(shlex.join(["sql", "INSERT INTO sink.public.scores (id, score) VALUES (2, 1)"]))
+        expected = [(1, 0.5, "calm"), (2, 1.0, None)]
+        query = "SELECT id, score, mood::text FROM scores ORDER BY id"
+        self.assertEqual(self.execute(query), expected)
+
+        self.assert_refused("scores_score_check", "sink/scores", "SELECT 3 AS id, 10 AS score", "overwrite")
+        self.assert_refused("has no column `other`", "sink/scores", "SELECT 3 AS other")
+        self.assert_refused("holds integers", "sink/scores", "SELECT 3.5 AS id")
+        self.assert_refused('"writable": true', "crm/scores", "SELECT 3 AS id")
+        self.assertEqual(self.execute(query), expected)
+        self.load("sink/scores", "SELECT id + 1 AS id, score FROM t", "overwrite", t="connection://crm/scores")
+        self.assertEqual(self.execute(query), [(2, 0.5, None), (3, 1.0, None)])
+
+    def test_sqlite(self):
+        for mode in ["append", "append", "overwrite", "append"]:
+            self.load("notes/times", "SELECT 1 AS id, TIMESTAMP '2026-03-01 08:00:00' AS at, 0.5e0 AS x", mode)
+        with contextlib.closing(sqlite3.connect(self.file)) as database:
+            self.assertEqual(database.execute("SELECT * FROM times").fetchall(), [(1, "2026-03-01 08:00:00", 0.5)] * 2)
+        self.assert_refused("NaN", "notes/times", "SELECT 'NaN'::DOUBLE AS x")
+
+    def test_a_lost_reply_to_the_commit_adds_the_rows_once(self):
+        self.relay.lost_commits = 1
+        self.load("relayed/once", "SELECT 1 AS id")
+        self.assertEqual((self.relay.lost_commits, self.execute("SELECT * FROM once")), (0, [(1,)]))
+
+    def test_a_killed_worker_and_a_killed_coordinator_add_the_rows_once_in_full_tier(self):
+        self.execute("CREATE TABLE gated (id int CHECK (pg_advisory_lock_shared(1)::text = ''))")
+        with self.blocked_extraction(self.submit("sink/gated", "SELECT * FROM range(1000) t(id)")) as job:
+            first = self.wait_for_query()
+            self.cluster.kill(self.cluster.workers[-1])
+            self.cluster.add_worker("")
+            self.wait_for_query(first)
+            self.cluster.kill(self.cluster.coordinators[1])
+        self.cluster.start_coordinator(1)
+        self.cluster.wait_until(lambda: self.cluster.run("cluster status", None).returncode == 0, "a leader")
+        self.cluster.finish(job)
+        self.assertEqual(self.execute("SELECT count(*), count(DISTINCT id) FROM gated"), [(1000, 1000)])
+
+    def test_predictions_in_full_tier(self):
+        self.run_locally(f"run {self.write_job('scorer', table='accounts')} --workers 1")
+        self.run_locally(
+            "predict scorer@1 --table t=connection://crm/accounts --keep id "
+            "--to connection://sink/guesses --mode append"
+        )
+        self.assertEqual(self.execute("SELECT count(DISTINCT id), count(prediction) FROM guesses"), [(300, 300)])
+
+    def test_pyspark_in_full_tier(self):
+        self.enterContext(sheaf.cluster(threads=1))
+        spark = self.enterContext(sheaf.spark.session())
+        self.execute("CREATE TABLE wide AS SELECT i AS id, md5(i::text) AS code FROM generate_series(1, 100000) i")
+        wide = spark.read.jdbc("connection://relayed", "wide")
+        before = self.relay.received_bytes
+        self.assertEqual([row.id for row in wide.where("id = 5").collect()], [5])
+        self.assertLess(self.relay.received_bytes - before, 1_000_000)
+
+        writer = wide.where(wide.id < 3).select("id").write
+        writer.jdbc("connection://sink", "Picked")
+        writer.jdbc("connection://sink", "picked", mode="ignore")
+        writer.jdbc("connection://sink", "picked", mode="append")
+        with self.assertRaisesRegex(Exception, "already exists"):
+            writer.jdbc("connection://sink", "picked", mode="error")
+        self.assertEqual(self.execute("SELECT id FROM picked ORDER BY id"), [(1,), (1,), (2,), (2,)])
