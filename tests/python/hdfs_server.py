@@ -20,11 +20,11 @@ class HdfsServer:
 
     def __init__(self, folder):
         self.folder = folder
-        self.address, down, *others = find_free_addresses(6)
+        self.address, down = find_free_addresses(2)
         for name in ["client", "webapps/hdfs", "webapps/datanode", "webapps/static"]:
             (folder / name).mkdir(parents=True)
         names = ["namenode.http-address", "datanode.address", "datanode.ipc.address", "datanode.http.address"]
-        properties = {f"dfs.{name}": address for name, address in zip(names, others, strict=True)}
+        properties = {f"dfs.{name}": "127.0.0.1:0" for name in names}
         properties |= {
             "dfs.replication": 1,
             "dfs.webhdfs.enabled": "false",
@@ -62,7 +62,7 @@ class HdfsServer:
                 assert all(server.poll() is None for server in servers), (self.folder / "log").read_text()
                 return self.shell("-put", "-f", self.folder / "core-site.xml", "/ready", check=False).returncode == 0
 
-            wait_for(is_ready, "HDFS")
+            wait_for(is_ready, "HDFS", seconds=180)
             self.stack = stack.pop_all()
         return self
 

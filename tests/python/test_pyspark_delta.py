@@ -41,6 +41,30 @@ class Delta(SessionCase):
         self.assert_same_as_twin()
         self.assertEqual(counts.num_deleted_rows, metrics["num_target_rows_deleted"])
 
+    def test_the_change_data_feed_equals_that_of_deltalake(self):
+        self.spark.sql(f"ALTER TABLE delta.`{self.path}` SET TBLPROPERTIES (delta.enableChangeDataFeed = true)")
+        self.table.update("id = 1", {"n": "n + 1"})
+        self.table.optimize().executeZOrderBy("id", "n")
+        self.table.delete("id = 2")
+        names = ["_commit_version", "_change_type", "id", "n"]
+        expected = pa.table(deltalake.DeltaTable(self.path).load_cdf(starting_version=2).read_all()).select(names)
+        reader = self.spark.read.format("delta").option("readChangeFeed", "true").option("startingVersion", 2)
+        for frame in [reader.load(self.path), self.spark.sql(f"SELECT * FROM table_changes('delta.`{self.path}`', 2)")]:
+            self.assertCountEqual([row.asDict() for row in frame.select(names).collect()], expected.to_pylist())
+        self.assertEqual((len(expected), reader.option("endingVersion", 2).load(self.path).count()), (3, 2))
+
+    def test_named_tables_are_altered_copied_and_renamed(self):
+        self.changes.write.format("delta").saveAsTable("first")
+        for statement in [
+            "ALTER TABLE first ADD COLUMNS (note STRING)",
+            "CREATE TABLE copy LIKE first",
+            "ALTER TABLE first RENAME TO second",
+            "REFRESH TABLE second",
+        ]:
+            self.spark.sql(statement)
+        self.assertEqual([self.spark.table(name).columns for name in ("copy", "second")], [["id", "n", "note"]] * 2)
+        self.assertEqual((self.spark.table("second").count(), self.spark.catalog.tableExists("first")), (4, False))
+
     def test_statements_with_ctes_read_temporary_views(self):
         self.changes.createOrReplaceTempView("changes")
         target = f"delta.`{self.path}`"

@@ -404,7 +404,9 @@ class Changes(ChangeCase):
                 wait_for_task()
                 pq.write_to_dataset(pa.table({"n": [9], "day": [day]}), path, ["day"])
                 before = pq.read_table(path)["n"].to_pylist()
-            self.assertEqual(self.has_conflict(job), not expected, table)
+            summary = self.cluster.finish(job, "succeeded" if expected else "failed")
+            if not expected:
+                self.assertRegex(str(summary["error"]), "conflict with another writer.*nothing was published")
             self.assertCountEqual(pq.read_table(path)["n"].to_pylist(), expected or before)
 
     def test_predictions_replace_one_day_in_full_tier(self):
@@ -553,7 +555,7 @@ class Faults(DeltaCase):
             write_deltalake(self.folder / "decided", pa.table(DAYS), partition_by=["day"])
             merge = "MERGE INTO t USING s ON t.id = s.id AND t.day = 1 WHEN MATCHED THEN UPDATE SET n = t.n + 1"
             self.write("decided", tables={"t": "decided", "s": "source.parquet"}, prepare=merge)
-            for day, state, outcome in [(2, "succeeded", "'num_updated_rows': 1"), (1, "failed", "source.parquet")]:
+            for day, state, outcome in [(2, "succeeded", "'num_updated_rows': 1"), (1, "failed", "conflict with")]:
 
                 def interfere(day=day):
                     (self.folder / "source.parquet").unlink()

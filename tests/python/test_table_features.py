@@ -1,8 +1,9 @@
 """Delta's optional features under MERGE, UPDATE, DELETE and ALTER TABLE, and changes beside other writers."""
 
-import json
+import datetime as dt
 import threading
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 from delta_changes import ChangeCase, hold_workers
@@ -49,6 +50,10 @@ class Features(FeatureCase):
 
         self.run_job(tables={"t": {"path": "fed", "changes_from": 2}}, write={"prepared": "news"})
         self.assertEqual(pq.read_table(self.folder / "news")["_change_type"].to_pylist(), ["delete"])
+        self.change(
+            "ALTER TABLE t SET TBLPROPERTIES (delta.deletedFileRetentionDuration = '0 days'); VACUUM t", t="fed"
+        )
+        self.assertIn("start at a later version", self.sql("SELECT * FROM table_changes('t', 1)", t="fed", code=2))
         write_deltalake(self.folder / "unfed", pa.table(ROWS))
         self.assertIn("delta.enableChangeDataFeed", self.sql("SELECT * FROM table_changes('t', 0)", t="unfed", code=2))
 
@@ -64,6 +69,19 @@ class Features(FeatureCase):
         self.change("OPTIMIZE t; VACUUM t", t="masked")
         self.assertEqual((self.values("masked"), read_files()), ([(1, 10), (3, 30)], [1, 3]))
         self.assertEqual(list((self.folder / "masked").rglob("deletion_vector_*")), [])
+
+    def test_vectors_of_a_file_in_the_legacy_calendar_delete_the_right_rows(self):
+        # Such a file is converted before it is scanned, which leaves out the rows that were deleted before.
+        rows = pa.table({"id": range(6), "at": [dt.datetime(2026, 1, 1, tzinfo=dt.UTC)] * 6})
+        write_deltalake(self.folder / "legacy", rows)
+        (add,) = self.actions("legacy", "add")
+        file = self.folder / "legacy" / add["path"]
+        rows = rows.replace_schema_metadata({"org.apache.spark.version": "2.4.8"})
+        pq.write_table(rows, file, use_deprecated_int96_timestamps=True)
+        self.commit("legacy", {"add": add | {"size": file.stat().st_size}})
+        script = "ALTER TABLE t SET TBLPROPERTIES (delta.enableDeletionVectors = true); "
+        self.change(script + "DELETE FROM t WHERE id = 0; DELETE FROM t WHERE id = 3", t="legacy")
+        self.assertEqual(self.values("legacy", "SELECT id FROM t"), [(1,), (2,), (4,), (5,)])
 
     def test_rows_keep_their_ids(self):
         def read_row_ids():
@@ -153,21 +171,18 @@ class Features(FeatureCase):
         self.assertEqual(found, [[("k", {"a": 1, "b": None})], [("l", {"a": 2, "b": 3})]])
 
     def test_a_z_order_narrows_the_ranges_of_both_columns_in_full_tier(self):
-        count = 200_000
-        rows = {
-            "id": range(count),
-            "x": [n * 7919 % 1000 for n in range(count)],
-            "y": [n * 613 % 997 for n in range(count)],
-        }
-        write_deltalake(self.folder / "curve", pa.table(rows), configuration={"delta.targetFileSize": "100000"})
-        before = self.values("curve")
+        random = np.random.default_rng(0)
+        count = 1_200_000
+        rows = pa.table(
+            {"id": np.arange(count), "x": random.integers(1000, size=count), "y": random.normal(size=count)}
+        )
+        write_deltalake(self.folder / "curve", rows)
         self.change("OPTIMIZE t ZORDER BY (x, y)", t="curve")
-        self.assertEqual(self.values("curve"), before)
-        statistics = [json.loads(add["stats"]) for add in self.actions("curve", "add")[1:]]
-        self.assertGreater(len(statistics), 7)
-        for name in "xy":
-            matching = [each for each in statistics if each["minValues"][name] <= 100 <= each["maxValues"][name]]
-            self.assertLess(len(matching), len(statistics) * 0.7)
+        (file,) = map(pq.ParquetFile, DeltaTable(self.folder / "curve").file_uris())
+        self.assertTrue(file.read().sort_by("id").equals(rows))
+        for index, value in [(1, 100), (2, 1.5)]:
+            bounds = [file.metadata.row_group(group).column(index).statistics for group in range(file.num_row_groups)]
+            self.assertLess(sum(each.min <= value <= each.max for each in bounds), len(bounds) * 0.7)
 
 
 class Neighbors(FeatureCase):

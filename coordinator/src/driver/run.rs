@@ -26,7 +26,10 @@ pub async fn run(driver: &mut JobDriver, submitted: &Job) -> Result<DriverOutput
         };
         match (outcome, driver.repetition.newer_version.take()) {
             (Err(conflict), Some(version)) => {
-                driver.log(None, format!("computing the rows again, after a {}", conflict.message));
+                driver.log(
+                    None,
+                    format!("computing the rows again: {}", conflict.message.split(", so ").next().unwrap_or_default()),
+                );
                 driver.repetition.number += 1;
                 pin_output_table(driver, job.to_mut(), &version);
             }

@@ -125,6 +125,12 @@ pub fn split_rewrite(path: &Path) -> Option<(Path, ParquetRewrite)> {
     Some((Path::parse(format!("{}/{key}", format_pin(&file))).ok()?, rewrite))
 }
 
+/// Returns whether a pinned path is that of a Parquet file from which its table has deleted rows.
+pub fn has_deleted_rows(path: &Path) -> bool {
+    let file = path.as_ref().split_once('/').and_then(|(pin, _)| parse_pin(pin));
+    file.is_some_and(|file| file.parquet_rewrite().is_some_and(ParquetRewrite::has_deletes))
+}
+
 /// Returns the pinned path of a file's stored bytes, without its decoding.
 fn stored_path(path: &Path) -> Path {
     let without_decoding = path.as_ref().split_once('/').and_then(|(pin, key)| {

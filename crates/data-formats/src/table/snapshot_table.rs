@@ -14,6 +14,7 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::pin::PinnedFile;
 use sheaf_data_storage::read_transform::{DeleteFile, ParquetRewrite};
 use sheaf_data_storage::stores::{StoreRegistry, bucket_root};
+use sheaf_errors::JobError;
 use sheaf_table_spec::table_version::unavailable_version;
 use sheaf_table_spec::{TableFormat, TableSpec};
 
@@ -41,6 +42,12 @@ pub async fn open_snapshot(
     table: &TableSpec,
 ) -> Result<OpenTable, DataError> {
     let name_version = |error: DataError| match (&error, snapshot.version.version) {
+        (DataError::NotFound { .. }, _) if table.changes_from.is_some() => {
+            let message = format!("some of these changes have been deleted, probably by VACUUM: {error}");
+            JobError::at(format!("tables.{}", table.name), message)
+                .hint("start at a later version, or read the whole table")
+                .into()
+        }
         (DataError::NotFound { .. }, Some(version)) => {
             unavailable_version(&format!("tables.{}", table.name), version, &error.to_string()).into()
         }

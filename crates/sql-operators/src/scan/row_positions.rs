@@ -6,9 +6,10 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{AsArray, Int64Array, RecordBatch};
+use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{Int64Type, Schema};
-use datafusion::common::{ColumnStatistics, Result, Statistics, internal_err};
+use datafusion::common::{ColumnStatistics, Result, ScalarValue, Statistics, internal_err};
+use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileScanConfig, FileScanConfigBuilder, FileSource, ParquetSource};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -19,7 +20,11 @@ use datafusion::physical_expr::projection::{ProjectionExpr, ProjectionExprs};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExprRef, ScalarFunctionExpr};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs};
-use futures::StreamExt;
+use futures::TryStreamExt as _;
+use object_store::ObjectStore;
+use object_store::path::Path;
+use sheaf_data_formats::lake::deleted_rows::DeletedRows;
+use sheaf_data_formats::pinned;
 use sheaf_sql_core::unary;
 use sheaf_sql_core::unary::unknown_partitioning;
 
@@ -100,15 +105,51 @@ pub(super) fn create_row_index(schema: &Schema) -> Result<PhysicalExprRef> {
     Ok(Arc::new(ScalarFunctionExpr::try_new(file_row_index(), Vec::new(), schema, Arc::default())?))
 }
 
-/// Numbers the next rows of one split. `next_positions` has the next position of each split, by its first one.
-fn number_rows(batch: RecordBatch, column: usize, next_positions: &mut HashMap<i64, i64>) -> Result<RecordBatch> {
-    let Some(first) = batch.column(column).as_primitive::<Int64Type>().values().first().copied() else { return Ok(batch) };
-    let next = next_positions.entry(first).or_insert(first);
-    let start = *next;
-    *next += batch.num_rows() as i64;
-    let mut columns = batch.columns().to_vec();
-    columns[column] = Arc::new(Int64Array::from_iter_values(start..*next));
-    Ok(RecordBatch::try_new(batch.schema(), columns)?)
+/// Numbers the rows of a scan that returns each split in order. Deleted rows keep their numbers, as in a Parquet scan.
+struct RowCounter {
+    column: usize,
+    store: Arc<dyn ObjectStore>,
+    /// The files that have deleted rows, by their first positions.
+    files_with_deletes: HashMap<i64, Path>,
+    /// The index of the next row and the deleted rows of each split, by its first position.
+    splits: HashMap<i64, (u64, DeletedRows)>,
+}
+
+impl RowCounter {
+    fn new(config: &FileScanConfig, column: usize, context: &TaskContext) -> Result<Self> {
+        let files = config.file_groups.iter().flat_map(|group| group.iter());
+        let locate = |file: &PartitionedFile| match file.partition_values.last() {
+            Some(ScalarValue::Int64(Some(first))) => Some((*first, file.object_meta.location.clone())),
+            _ => None,
+        };
+        let files_with_deletes =
+            files.filter(|file| pinned::has_deleted_rows(&file.object_meta.location)).filter_map(locate).collect();
+        Ok(Self {
+            column,
+            store: context.runtime_env().object_store(&config.object_store_url)?,
+            files_with_deletes,
+            splits: HashMap::new(),
+        })
+    }
+
+    async fn number(&mut self, batch: RecordBatch) -> Result<RecordBatch> {
+        let Some(first) = batch.column(self.column).as_primitive::<Int64Type>().values().first().copied() else {
+            return Ok(batch);
+        };
+        if let Some(path) = self.files_with_deletes.remove(&first) {
+            self.splits.insert(first, (0, pinned::read_deleted_rows(self.store.as_ref(), &path).await?));
+        }
+        let (next, deleted) = self.splits.entry(first).or_default();
+        let rows = *next..*next + deleted.measure_prefix(*next..u64::MAX / 2, batch.num_rows() as u64);
+        *next = rows.end;
+        let mut positions: ArrayRef = Arc::new(Int64Array::from_iter_values(first + rows.start as i64..first + rows.end as i64));
+        if let Some(mask) = deleted.mask_live(rows) {
+            positions = arrow::compute::filter(&positions, &mask)?;
+        }
+        let mut columns = batch.columns().to_vec();
+        columns[self.column] = positions;
+        Ok(RecordBatch::try_new(batch.schema(), columns)?)
+    }
 }
 
 impl DisplayAs for RowPositionExec {
@@ -144,9 +185,11 @@ impl ExecutionPlan for RowPositionExec {
         if let Some(scan) = number_records(config, &self.input.schema(), self.column)? {
             return scan.execute(partition, context);
         }
-        let column = self.column;
-        let mut next_positions = HashMap::new();
-        let batches = self.input.execute(partition, context)?.map(move |batch| number_rows(batch?, column, &mut next_positions));
+        let state = (RowCounter::new(config, self.column, &context)?, self.input.execute(partition, context)?);
+        let batches = futures::stream::try_unfold(state, async |(mut counter, mut input)| match input.try_next().await? {
+            Some(batch) => Ok(Some((counter.number(batch).await?, (counter, input)))),
+            None => Ok(None),
+        });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.input.schema(), batches)))
     }
 }

@@ -47,9 +47,10 @@ pub(super) fn parse_alter_table(parser: &mut Parser<'_, impl Grammar>) -> SqlRes
         )
     } else if parser.is_any_at(0, "add rename drop") && parser.is_any_at(1, "column columns") {
         TableMaintenance::Columns(parse_column_change(parser)?)
-    } else {
-        parser.expect("set tblproperties")?;
+    } else if parser.eat("set tblproperties") {
         TableMaintenance::Properties(parser.properties()?)
+    } else {
+        return Err(parser.unexpected("ADD, RENAME, DROP, SET or UNSET"));
     };
     Ok(CatalogStatement::Maintain(name, change).into())
 }
