@@ -78,6 +78,36 @@ class Outputs(DatabaseCase):
             self.assertEqual(database.execute("SELECT * FROM times").fetchall(), [(1, "2026-03-01 08:00:00", 0.5)] * 2)
         self.assert_refused("NaN", "notes/times", "SELECT 'NaN'::DOUBLE AS x")
 
+    def test_insert_does_not_convert_to_the_types_that_sqlite_rows_suggest(self):
+        with contextlib.closing(sqlite3.connect(self.file, isolation_level=None)) as database:
+            database.execute("CREATE TABLE prices (amount decimal(10, 2), ok boolean, at datetime, n bigint, free)")
+            database.execute("INSERT INTO prices (amount) VALUES (5.00)")
+            values = "19.99, true, TIMESTAMP '2020-01-01 10:00:00', 1, 0.5"
+            for dialect in ["default", "spark"]:
+                self.cluster.run(
+                    shlex.join(["sql", "--dialect", dialect, f"INSERT INTO notes.main.prices VALUES ({values})"])
+                )
+            found = database.execute("SELECT * FROM prices WHERE ok").fetchall()
+        self.assertEqual(found, [(19.99, 1, "2020-01-01 10:00:00", 1, 0.5)] * 2)
+        self.assert_refused("holds numbers", "notes/prices", "SELECT 'abc' AS n")
+
+    def test_postgresql_changes_no_value_and_no_other_table_silently(self):
+        self.execute("CREATE DOMAIN whole AS int")
+        self.execute("CREATE DOMAIN age AS whole")
+        self.execute(
+            "CREATE TABLE strict (id int PRIMARY KEY, ns int[], age age, b bit(3), day date, x numeric,"
+            " wait interval DEFAULT '1 day')"
+        )
+        self.assert_refused("holds integers", "sink/strict", "SELECT 1 AS id, [1.5, 2.5] AS ns")
+        self.assert_refused("holds integers", "sink/strict", "SELECT 1 AS id, 1.5 AS age")
+        self.assert_refused("holds dates", "sink/strict", "SELECT 1 AS id, TIMESTAMP '2020-01-01 22:00:00' AS day")
+        statement = "INSERT INTO sink.public.strict (id, b, x) VALUES (1, '101', CAST('1e-20' AS DOUBLE))"
+        self.cluster.run(shlex.join(["sql", statement]))
+        self.assertEqual(self.execute("SELECT b::text, x = 1e-20, wait::text FROM strict"), [("101", True, "1 day")])
+
+        self.execute("CREATE TABLE child (id int REFERENCES strict ON DELETE CASCADE)")
+        self.assert_refused("would change `child`", "sink/strict", "SELECT 1 AS id", "overwrite")
+
     def test_a_lost_reply_to_the_commit_adds_the_rows_once(self):
         self.relay.lost_commits = 1
         self.load("relayed/once", "SELECT 1 AS id")

@@ -136,6 +136,7 @@ class Writes(IcebergCase):
         table = self.lake.load_table("sales.made")
         self.assertEqual(comparable(table.scan().to_arrow()), (["id", "g"], [["2", "a"], ["3", "b"]]))
         self.assertEqual([field.name for field in table.spec().fields], ["g"])
+        self.assertGreater(table.inspect.entries().num_rows, 0)
         history = self.cluster.query("DESCRIBE HISTORY lake.sales.made")
         self.assertEqual(history["version"].to_pylist(), [entry.snapshot_id for entry in reversed(table.history())])
 

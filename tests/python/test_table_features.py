@@ -159,6 +159,8 @@ class Features(FeatureCase):
         found = self.sql("SELECT * FROM copy UNION ALL SELECT * FROM second ORDER BY id")
         self.assertEqual(found, [{"id": 1, "day": 2}, {"id": 2, "day": 2}])
         self.assertIn("first", self.sql("SELECT * FROM first", code=2))
+        self.change("CREATE DATABASE y; CREATE TABLE y.t AS SELECT 1 AS id; ALTER TABLE y.t RENAME TO u")
+        self.assertEqual(self.sql("SELECT * FROM y.u"), [{"id": 1}])
 
     def test_a_struct_in_a_map_gains_a_field(self):
         kind = pa.map_(pa.string(), pa.struct({"a": pa.int32()}))

@@ -26,6 +26,7 @@ const BATCH_ROWS: usize = 65_536;
 /// A column of the rows.
 struct LoadedColumn<'a> {
     name: &'a str,
+    data_type: DataType,
     /// Its type in a new table.
     declared: String,
     /// The type in which the driver receives it.
@@ -46,8 +47,8 @@ pub fn load(session: &mut DatabaseSession, request: &LoadRequest, files: &InputF
         }
     }
     let columns = request.columns.iter().map(|column| {
-        let mapped = types::parse(&column.kind)
-            .and_then(|data_type| if is_sqlite { map_to_sqlite(&data_type) } else { map_to_postgresql(&data_type) });
+        let map = if is_sqlite { map_to_sqlite } else { map_to_postgresql };
+        let mapped = types::parse(&column.kind).and_then(|data_type| Some((map(&data_type)?, data_type)));
         let problem = || {
             format!(
                 "column `{}` has the type {}, which the database lacks; convert it, for example with to_json",
@@ -55,16 +56,24 @@ pub fn load(session: &mut DatabaseSession, request: &LoadRequest, files: &InputF
             )
         };
         mapped
-            .map(|(declared, sent)| LoadedColumn { name: &column.name, declared, sent })
+            .map(|((declared, sent), data_type)| LoadedColumn { name: &column.name, data_type, declared, sent })
             .ok_or_else(|| ExtractError::Invalid(problem()))
     });
-    let columns = columns.collect::<Result<Vec<_>, _>>()?;
+    let mut columns = columns.collect::<Result<Vec<_>, _>>()?;
 
     if record_run(session, request)? && !columns.is_empty() {
         let targets = prepare_table(session, request, &columns)?;
         let names: Vec<String> = targets.iter().map(|target| quote_identifier(&target.name)).collect();
         let insertion = format!("INSERT INTO {} ({})", quote_table(&request.table), names.join(", "));
         if is_sqlite {
+            // A column without a type would keep a decimal as text.
+            for (column, _) in columns
+                .iter_mut()
+                .zip(&targets)
+                .filter(|(column, target)| column.data_type.is_decimal() && target.type_name.is_empty())
+            {
+                column.sent = DataType::Float64;
+            }
             let sql = format!("{insertion} VALUES ({})", vec!["?"; names.len()].join(", "));
             clear_table(session, request)?;
             send_batches(files, &columns, is_sqlite, |values| {
@@ -94,8 +103,10 @@ fn describe_table(session: &mut DatabaseSession, table: &str) -> Result<Vec<Targ
             ("SELECT name, type, '' FROM pragma_table_info(?)", table.strip_prefix("main.").unwrap_or(table).to_owned())
         }
         _ => (
-            "SELECT attname::text, format_type(CASE typtype WHEN 'd' THEN typbasetype ELSE t.oid END, NULL), typcategory::text \
-             FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped",
+            "WITH RECURSIVE types(name, id) AS (\
+               SELECT attname, atttypid FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped \
+               UNION ALL SELECT name, typbasetype FROM types JOIN pg_type t ON t.oid = id WHERE typtype = 'd') \
+             SELECT name::text, format_type(id, -1), typcategory::text FROM types JOIN pg_type t ON t.oid = id WHERE typtype <> 'd'",
             quote_table(table),
         ),
     };
@@ -154,22 +165,45 @@ fn prepare_table(
         let missing =
             || format!("the table `{table}` has no column `{}`; add it there, or leave it out of the output", column.name);
         let target = existing.remove(index.ok_or_else(|| ExtractError::Invalid(missing()))?);
-        let has_fraction = ["real", "double", "numeric"].iter().any(|name| column.declared.starts_with(name))
-            && !column.declared.ends_with(", 0)");
-        if has_fraction && ["smallint", "integer", "bigint", "int"].contains(&target.type_name.to_lowercase().as_str()) {
-            return Err(ExtractError::Invalid(format!(
-                "column `{}` of `{table}` holds integers; round the values, and cast them",
-                target.name
-            )));
+        if let Some(problem) = describe_loss(&column.data_type, &target.type_name, session.kind) {
+            return Err(ExtractError::Invalid(format!("column `{}` of `{table}` holds {problem}", target.name)));
         }
         Ok(target)
     };
     columns.iter().map(find_target).collect()
 }
 
+/// Returns what a column holds and the remedy, if the database would change values of a type without an error.
+fn describe_loss(values: &DataType, column_type: &str, kind: DriverKind) -> Option<&'static str> {
+    let column_type = column_type.trim_end_matches("[]").to_lowercase();
+    // SQLite takes a column's kind from such parts of its type's name, and stores any value in it.
+    let has_part = |parts: &[&str]| kind == DriverKind::Sqlite && parts.iter().any(|part| column_type.contains(part));
+    let holds_integers = ["smallint", "integer", "bigint"].contains(&column_type.as_str()) || has_part(&["int"]);
+    match values {
+        DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
+            describe_loss(item.data_type(), &column_type, kind)
+        }
+        DataType::Float16 | DataType::Float32 | DataType::Float64 | DataType::Decimal128(_, 1..) if holds_integers => {
+            Some("integers; round the values, and cast them")
+        }
+        DataType::Timestamp(..) if column_type == "date" => Some("dates; cast the timestamps to DATE"),
+        DataType::Null | DataType::Boolean => None,
+        other => (!other.is_numeric() && has_part(&["int", "real", "floa", "doub", "numeric", "decimal"]))
+            .then_some("numbers; cast the values"),
+    }
+}
+
 /// Deletes the rows that the load replaces. Readers see them until it commits, and other writers wait.
 fn clear_table(session: &mut DatabaseSession, request: &LoadRequest) -> Result<(), ExtractError> {
     let table = quote_table(&request.table);
+    if request.replaces_rows && session.kind == DriverKind::Postgresql {
+        let sql = "SELECT conrelid::regclass::text FROM pg_constraint \
+                   WHERE confrelid = to_regclass($1) AND conrelid <> confrelid AND confdeltype IN ('c', 'n', 'd')";
+        if let Some(other) = session.fetch_text(sql, vec![to_array(&JobParam::Text(table.clone()))?])?.first() {
+            let problem = format!("replacing the rows of `{}` would change `{other}` through a foreign key", request.table);
+            return Err(ExtractError::Invalid(format!("{problem}; write to another table, and merge it in the database")));
+        }
+    }
     match (request.replaces_rows, request.is_dry_run, session.kind) {
         (false, ..) => Ok(()),
         (_, true, _) => session.execute(&format!("DELETE FROM {table} WHERE false")),

@@ -6,6 +6,7 @@ import contextlib
 import copy
 import functools
 import json
+import os
 import re
 import shutil
 import tempfile
@@ -326,7 +327,10 @@ class Engine:
         rows = self.execute(_LIST_TABLES).to_pylist()
         locations = {row["location"]: row["location"] for row in rows if row["type"] == "EXTERNAL"}
         folders = [folder.parent for folder in _folders(locations) if folder.is_dir()]
-        self.find_catalog_engine().cluster.env([*folders, *list_buckets(locations)])
+        # A name service of HDFS that nothing defines would keep the cluster from starting.
+        has_hadoop = any(name in os.environ for name in ("HADOOP_CONF_DIR", "HADOOP_HOME"))
+        buckets = [url for url in list_buckets(locations) if has_hadoop or not re.fullmatch(r"hdfs://[^:]+", url)]
+        self.find_catalog_engine().cluster.env([*folders, *buckets])
         # Only the engine can resolve a shared view, like a table of a connection.
         tables = {f"{row['database']}.{row['name']}": row for row in rows if row["format"] or row["type"] == "VIEW"}
         for name, table in tables.items():

@@ -122,7 +122,9 @@ pub(super) async fn rename_table(
     new_name: &str,
 ) -> Result<StatementOutcome, ExecutionError> {
     let name = qualify_unhidden(runner, name)?;
-    let new_name = qualify_unhidden(runner, new_name)?;
+    // As in Spark, a table stays in its database unless another one is named.
+    let database = name.split_once('.').filter(|_| !new_name.contains('.')).map(|(database, _)| format!("{database}."));
+    let new_name = qualify_unhidden(runner, &(database.unwrap_or_default() + new_name))?;
     let outcome = runner
         .change(&format!("RENAME TABLE {name} TO {new_name}"), &|state, _| {
             if state.find(&name)?.kind() != ObjectKind::Table {

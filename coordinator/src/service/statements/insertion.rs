@@ -2,7 +2,7 @@
 
 use arrow_schema::{DataType, Schema};
 use sheaf_data_formats::lake::iceberg::list_partition_columns;
-use sheaf_data_formats::types::{ColumnSpec, prepared_type};
+use sheaf_data_formats::types::{self, ColumnSpec, prepared_type};
 use sheaf_data_shards::query::JOB_PATH;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::catalog::TABLE_SCHEME;
@@ -36,7 +36,7 @@ pub(super) async fn insert(
     let session = &runner.request.session;
     // Conversions fail even with ANSI mode off.
     let strict = session.with_ansi();
-    let (location, table) = Box::pin(find_target(runner, &insertion.table)).await?;
+    let (location, table) = Box::pin(find_target_with_columns(runner, &insertion.table, &insertion.columns)).await?;
     if !location.starts_with(CONNECTION_SCHEME) {
         check_writable(table.format)?;
     }
@@ -101,6 +101,15 @@ pub(super) async fn insert(
 
 /// Returns the output location and the definition of a table of the session or the catalog, or of one that is named by its path.
 pub(super) async fn find_target(runner: &StatementRunner<'_>, name: &str) -> Result<(String, CatalogTable), ExecutionError> {
+    find_target_with_columns(runner, name, &[]).await
+}
+
+/// Like [`find_target`]. If `written` names columns, the table of a database has only these.
+async fn find_target_with_columns(
+    runner: &StatementRunner<'_>,
+    name: &str,
+    written: &[String],
+) -> Result<(String, CatalogTable), ExecutionError> {
     let execution = &runner.context.execution;
     let find_spec = |tables: &[TableSpec]| tables.iter().find(|table| is_same_name(runner.dialect, &table.name, name)).cloned();
     let read_only =
@@ -115,9 +124,16 @@ pub(super) async fn find_target(runner: &StatementRunner<'_>, name: &str) -> Res
     if let (Some(connection), Some(own_name), true) = (&spec.connection, &spec.table, spec.is_latest()) {
         // As for an Iceberg table, the writer of a database fills in the omitted columns.
         let mut table = CatalogTable::new(TableFormat::Iceberg, String::new(), TableOwnership::External);
-        table.columns = list_columns(&*runner.describe(&runner.select_all(name)).await?, &[]);
-        if execution.stores.connection(connection)?.is_catalog() {
+        let is_catalog = execution.stores.connection(connection)?.is_catalog();
+        if is_catalog || written.is_empty() {
+            table.columns = list_columns(&*runner.describe(&runner.select_all(name)).await?, &[]);
+        }
+        if is_catalog {
             table.partition_by = list_partition_columns(&execution.stores, &spec, JOB_PATH).await?;
+        } else {
+            // The types in which Sheaf reads the columns only approximate their own, so the database converts the values.
+            let names = table.columns.iter().map(|column| &column.name).chain(written);
+            table.columns = names.map(|name| ColumnSpec::new(name.clone(), types::name(&DataType::Null))).collect();
         }
         return Ok((format!("{CONNECTION_SCHEME}{connection}/{own_name}"), table));
     }
@@ -254,7 +270,7 @@ fn convert_columns(
         let to = column_type(&columns[index]);
         let value = dialect.quote(field.name());
         let value = match field.data_type() {
-            from if table.has_guessed_type(&columns[index].name) && !from.is_null() => value,
+            from if to.is_null() || (table.has_guessed_type(&columns[index].name) && !from.is_null()) => value,
             // The writer merges the fields of nested types.
             from if prepared_type(from).as_ref() == Some(&to)
                 || *from == to

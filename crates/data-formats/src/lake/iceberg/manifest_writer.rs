@@ -104,6 +104,7 @@ pub(super) fn encode_manifest(
         required(102, "partition", record("r102", layout.partition_fields.iter().map(describe_partition_field).collect())),
         required(103, "record_count", "long"),
         required(104, "file_size_in_bytes", "long"),
+        statistic(108, "column_sizes", 117, "long"),
         statistic(109, "value_counts", 119, "long"),
         statistic(110, "null_value_counts", 121, "long"),
         statistic(137, "nan_value_counts", 138, "long"),
@@ -154,7 +155,8 @@ fn add_data_file(encoder: &mut AvroEncoder, layout: &IcebergLayout, entry: &Mani
     encoder.long(entry.bytes as i64);
 
     let statistics = &entry.statistics;
-    for counts in [&statistics.value_counts, &statistics.null_counts, &statistics.nan_counts] {
+    // The sizes of the columns are optional, but pyiceberg expects a map.
+    for counts in [&Vec::new(), &statistics.value_counts, &statistics.null_counts, &statistics.nan_counts] {
         let add_pair = |encoder: &mut AvroEncoder, (id, count): &(i32, u64)| {
             [i64::from(*id), *count as i64].into_iter().for_each(|number| encoder.long(number))
         };
