@@ -29,7 +29,7 @@ class BatchInference(FunctionCase):
         sections = {"python": {"code": "src"}, "write": {"prepared": "out"}, "train": None, "columns": None}
         return self.write_job("inference", tables=tables, **sections)
 
-    def assert_computed_once(self, subprocesses):
+    def assert_computed_once(self):
         """Checks the result, and returns the distinct batches."""
         found = pd.read_parquet(self.directory / "out").sort_values("id")
         self.assertEqual(found.y.tolist()[1:], (3 * pd.read_parquet(self.directory / "rows.parquet").x).tolist()[1:])
@@ -37,8 +37,8 @@ class BatchInference(FunctionCase):
         batches = [tuple(line.split()) for line in (self.directory / "log").read_text().splitlines()]
         (self.directory / "log").unlink()
         self.assertEqual(max(map(len, batches)), 40)
-        # Each subprocess repeats its first batch as a probe, and a fault interrupts one batch.
-        self.assertLessEqual(sum(map(len, batches)), len(found) + (subprocesses + 1) * 40)
+        # A fault interrupts one batch.
+        self.assertLessEqual(sum(map(len, batches)), len(found) + 40)
         return set(batches)
 
     def test_failed_rows_are_kept_and_a_lost_worker_repeats_no_finished_batch(self):
@@ -48,7 +48,7 @@ class BatchInference(FunctionCase):
             cluster.add_worker()
             checks = {check["name"]: check["violations"] for check in cluster.finish(job)["result"]["checks"]}
             self.assertEqual(checks["failed rows of scaled"], 1)
-            self.assert_computed_once(subprocesses=2)
+            self.assert_computed_once()
             summary = cluster.finish(cluster.submit(self.write_inference(0)), "failed")
             self.assertIn("max_error_fraction of scaled", summary["error"])
 
@@ -57,7 +57,7 @@ class BatchInference(FunctionCase):
         with StandingCluster(self.directory) as cluster:
             cluster.add_worker()
             cluster.finish(cluster.submit(job_file))
-            expected = self.assert_computed_once(subprocesses=1)
+            expected = self.assert_computed_once()
         # Each bucket ends with a smaller batch, and the batch with the failed row is halved up to six times.
         self.assertLessEqual(sum(len(batch) < 40 for batch in expected), 5 + 6)
         with StandingCluster(self.directory) as cluster:
@@ -71,7 +71,7 @@ class BatchInference(FunctionCase):
             for _ in range(3):
                 cluster.add_worker()
             self.assertGreater(cluster.finish(job)["restarts"], 0)
-            self.assertEqual(self.assert_computed_once(subprocesses=4), expected)
+            self.assertEqual(self.assert_computed_once(), expected)
 
 
 class ErrorLimits(Case):

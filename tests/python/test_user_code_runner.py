@@ -114,6 +114,35 @@ class Functions(unittest.TestCase):
         with self.assertRaisesRegex(RunnerError, "not deterministic"):
             self.apply("def f(rows): return {'y': random.Random().getrandbits(60)}", by=[], offsets=[0, 4])
 
+    def test_a_stored_batch_is_computed_once(self):
+        source = "import itertools\ncalls = itertools.count()\ndef f(rows): return {'y': next(calls)}"
+        result = self.runner.submit(source, {"x": [1, 2]}, {"y": "int64"}, by=[], offsets=[0, 1, 2], is_stored=True)
+        self.assertEqual(result.receive()["y"].to_pylist(), [0, 1])
+
+    def test_an_asynchronous_function_awaits_sixteen_rows_at_a_time(self):
+        source = """
+            import asyncio
+            waiting = set()
+            async def f(x: int):
+                waiting.add(x)
+                await asyncio.sleep(0.001 * (x % 3))
+                assert len(waiting) <= 16 and x != 77, "refused"
+                assert x != 0 or 15 in waiting
+                waiting.remove(x)
+                return 2 * x
+        """
+        result = self.runner.submit(source, {"x": range(50)}, {"y": "int64"}).receive()
+        self.assertEqual(result["y"].to_pylist(), list(range(0, 100, 2)))
+        with self.assertRaisesRegex(RunnerError, "refused\nfor the input 77"):
+            self.runner.submit(source, {"x": range(100)}, {"y": "int64"}).receive()
+        table = self.runner.submit("async def f(rows): return rows", {"y": [3]}, {"y": "int64"}, by=[], offsets=[0, 1])
+        self.assertEqual(table.receive()["y"].to_pylist(), [3])
+
+    def test_an_array_of_images_fills_a_nested_list(self):
+        source = "def f(x: np.ndarray): return x[:, None, None] + np.arange(6).reshape(2, 3)"
+        result = self.runner.submit(source, {"x": [0, 10]}, {"y": pa.list_(pa.list_(pa.int64()))}).receive()
+        self.assertEqual(result["y"].to_pylist(), [[[0, 1, 2], [3, 4, 5]], [[10, 11, 12], [13, 14, 15]]])
+
     def test_several_outputs_and_vectors(self):
         for source in (
             "def f(a: int, b: int): return b, a",

@@ -13,7 +13,7 @@ const MAX_FILES: usize = 10_000;
 /// The suffixes of files with weights, in order of preference. A repository often has the same weights in several.
 const WEIGHT_SUFFIXES: &[&str] = &[".safetensors", ".keras", ".weights.h5", ".pt", ".pth", ".bin", ".h5"];
 /// The suffixes of the configuration and tokenizer files that accompany weights.
-const CONFIGURATION_SUFFIXES: &[&str] = &[".json", ".txt", ".model"];
+const CONFIGURATION_SUFFIXES: &[&str] = &[".json", ".txt", ".model", ".jinja", ".tiktoken"];
 
 /// Lists a directory of code, or a single module. `excluded` holds canonical paths.
 pub(super) fn list_code(path: &Path, excluded: &[PathBuf]) -> Result<NamedFiles, String> {

@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from .arrow_io import read_table, write_table
 from .batch_loop import BatchLoop, is_batch_loop
+from .coroutines import describe_input, map_concurrently, resolve
 from .failed_rows import isolate_failed_rows
 from .inputs import (
     TABLE_KINDS,
@@ -29,9 +30,10 @@ from .inputs import (
     simplify_types,
 )
 from .probe import PROBE_ROWS, check_group_is_deterministic, check_nulls_are_isolated, check_rows_are_independent
-from .protocol import ContextError, Reply, Request, UserError, error_context, load_object
+from .protocol import Reply, Request, UserError, error_context, load_object
 from .results import align_series, convert_columns, convert_rows, find_named_columns, is_column
 
+_LARGE_VALUE_BYTES = 8 << 20
 _PANDAS_KINDS = frozenset({InputKind.SERIES, InputKind.FRAME})
 _DTYPE_KINDS = _PANDAS_KINDS | {InputKind.NUMPY, InputKind.NUMPY_DICT}
 """The forms in which a null changes the dtype of a column of integers or booleans."""
@@ -62,6 +64,7 @@ class _UserFunction:
             if parameter.kind < parameter.KEYWORD_ONLY and parameter.name not in arguments
         ]
         self.call = functools.partial(target, **arguments) if arguments else target
+        self.is_async = inspect.iscoroutinefunction(target) or inspect.iscoroutinefunction(type(target).__call__)
         self._takes_iterator = any(map(is_iterator, self._parameters))
         has_loop = any(is_iterator(first) and is_batch_loop(target, first.name) for first in self._parameters[:1])
         self._loop = BatchLoop(self.call) if has_loop else None
@@ -74,7 +77,7 @@ class _UserFunction:
     def call_with_columns(self, columns: list[Any]) -> Any:
         """Returns the result of a row function for one batch."""
         if not self._takes_iterator:
-            return self.call(*columns)
+            return resolve(self.call(*columns))
         results: list[Any] = []
         self.start_loop()
         self.call_with_batch(columns[0] if len(columns) == 1 else tuple(columns), results.append)
@@ -97,7 +100,7 @@ class _UserFunction:
 
     def call_with_group(self, keys: list[Any], rows: Any, consume: Callable[[Any], None]) -> None:
         """Starts a new call of the function, and passes each part of its result to `consume`."""
-        result = self.call(*keys, iter([rows]) if self._takes_iterator else rows)
+        result = resolve(self.call(*keys, iter([rows]) if self._takes_iterator else rows))
         for part in result if isinstance(result, Iterator) else [result]:
             consume(part)
 
@@ -189,16 +192,20 @@ def map_rows(request: Request) -> Reply:
 def _apply_to_rows(function: _UserFunction, schema: pa.Schema, rows: pa.Table) -> pa.Table:
     kinds = function.find_row_kinds(rows.num_columns)
     if not kinds:
-        result = [function.call() for _ in range(len(rows))]
+        result = [resolve(function.call()) for _ in range(len(rows))]
     elif kinds[0] in TABLE_KINDS:
         result = function.call_with_columns([convert_table(rows, kinds[0])])
+    elif kinds[0] is InputKind.SCALAR and function.is_async:
+        result = map_concurrently(
+            function.call, list(zip(*(column.to_pylist() for column in rows.columns), strict=True))
+        )
     elif kinds[0] is InputKind.SCALAR:
         result = []
         for values in zip(*(column.to_pylist() for column in rows.columns), strict=True):
             try:
                 result.append(function.call(*values))
             except Exception as error:
-                raise ContextError(f"for the input {', '.join(f'{value!r:.80}' for value in values)}") from error
+                raise describe_input(values) from error
     else:
         result = function.call_with_columns(list(map(convert_column, rows.columns, kinds)))
     return convert_rows(result, schema, len(rows), is_indexed=bool(_PANDAS_KINDS.intersection(kinds)))
@@ -226,7 +233,7 @@ def map_groups(request: Request) -> Reply:
             if (table := _convert_group_result(part, scalars, declared)) is not None:
                 tables.append(table)
 
-        identity = repr(key or rows.slice(start, 1).to_pylist())
+        identity = repr(key or _abbreviate(rows.slice(start, 1)))
         if by or takes_key:
             _seed_generators(identity)
             function.call_with_group([key] if takes_key else [], group, collect)
@@ -255,11 +262,23 @@ def map_groups(request: Request) -> Reply:
             if not function.is_group_probed and table is not None:
                 # A library that the first call has imported was not seeded for it.
                 table = apply(start, end, scalars) if _list_frameworks() != frameworks else table
-                check_group_is_deterministic(table, apply(start, end, scalars))
+                # Of a stored batch, the first answer counts, whatever a second one would be.
+                if not request.arguments.get("is_stored"):
+                    check_group_is_deterministic(table, apply(start, end, scalars))
                 function.is_group_probed = True
             if table is not None:
                 results.append(table)
     return Reply(payloads=[write_table(pa.concat_tables(results))])
+
+
+def _abbreviate(row: pa.Table) -> list[dict[str, Any]]:
+    """Returns a row with a checksum for each large file, whose `repr` would take several times its size."""
+
+    def convert(value: pa.Scalar) -> Any:
+        is_large = pa.types.is_binary(value.type) and value.is_valid and value.as_buffer().size > _LARGE_VALUE_BYTES
+        return zlib.crc32(value.as_buffer()) if is_large else value.as_py()
+
+    return [{name: convert(row[name][0]) for name in row.column_names}]
 
 
 def _convert_group_result(result: Any, key: dict[str, pa.Scalar], schema: pa.Schema) -> pa.Table | None:

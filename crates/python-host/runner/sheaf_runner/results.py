@@ -142,7 +142,12 @@ def _to_arrow(values: Any, target: pa.DataType) -> pa.Array:
     if _is_from(values, "torch"):
         values = values.detach().cpu().numpy()
     if _is_from(values, "numpy") and values.ndim > 1:
-        flat = pa.array(values.ravel(), from_pandas=True)
+        # An array has as many levels of lists as its type, which takes any further axes together.
+        is_nested = values.ndim > 2 and pa.types.is_list(target) and pa.types.is_list(target.value_type)
+        if is_nested:
+            flat = _to_arrow(values.reshape(-1, *values.shape[2:]), target.value_type)
+        else:
+            flat = pa.array(values.ravel(), from_pandas=True)
         return pa.FixedSizeListArray.from_arrays(flat, len(flat) // len(values))
     if not isinstance(values, (pa.Array, pa.ChunkedArray)):
         if _has_named_parts(target):

@@ -128,6 +128,7 @@ fn call_function(runner: &UserCodeRunner, table: &PythonTable, groups: &GroupedR
     let arguments = json!({
         "call": function.call, "arguments": function.arguments, "by": table.by, "offsets": groups.offsets,
         "keeps_errors": table.max_error_fraction.is_some(),
+        "is_stored": table.stores_batches() && runner.scope.job_directory.is_some(),
     });
     let call = ArrowCall {
         environment: &function.environment,
