@@ -497,15 +497,21 @@ pub struct InitArgs {
     /// Input tables: files, directories, globs or URLs
     #[arg(required = true, value_name = "PATH")]
     pub paths: Vec<String>,
-    /// Target (label) column. If omitted, it is prompted for on a terminal, and guessed otherwise
+    /// Target (label) column of the first table that has it. If omitted, it is prompted for on a terminal, and guessed otherwise
     #[arg(long, value_name = "COLUMN")]
     pub target: Option<String>,
     /// Path of the job file to write; `-` prints it to standard output
     #[arg(long, default_value = "job.yaml", value_name = "FILE")]
     pub to: String,
+    /// Maximum number of features to generate from related tables
+    #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(0..=1000))]
+    pub features: usize,
     /// CSV options.
     #[command(flatten)]
     pub csv: CsvArgs,
+    /// Resources for ranking the generated features.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
 }
 
 /// Arguments of `sheaf run`.

@@ -283,6 +283,12 @@ class Model(VersionedPickle, RecommenderQueries):
         """The names of the tables of the model's job that are not views."""
         return [table["name"] for table in (self.record.get("job") or {}).get("tables") or [] if not table.get("sql")]
 
+    @property
+    def _request_table(self) -> str | None:
+        """The table whose rows a request gives, if the model carries the others."""
+        publish = (self.record.get("job") or {}).get("publish") or {}
+        return publish.get("request_table") if self.record.get("carried") else None
+
     def _only_table(self, usage: str) -> str:
         if len(self._file_tables) != 1:
             listed = ", ".join(f"{name}=…" for name in self._file_tables)
@@ -292,6 +298,8 @@ class Model(VersionedPickle, RecommenderQueries):
     def _table(self) -> str | None:
         """Returns the name of the table that a single frame replaces, or `None` if the model needs no SQL."""
         job = self.record.get("job") or {}
+        if self._request_table:
+            return self._request_table
         # Without `prepare`, a job reads its last table, which may be a view such as `history`. The view `split`
         # only assigns rows to the train, validation and test splits.
         last = job["tables"][-1] if len(self._file_tables) == 1 else {}
@@ -344,7 +352,7 @@ class Model(VersionedPickle, RecommenderQueries):
 
         frames = {name: table for name, table in tables.items() if not is_location(table)}
         if frames and not (self._key or keep):
-            if len(tables) == 1 and list(tables) == self._file_tables:
+            if len(tables) == 1 and list(tables) in (self._file_tables, [self._request_table]):
                 (name,) = tables
                 return convert_like(frames[name], self._score_stream(self._to_table(frames[name], name), name, options))
             raise ValueError(

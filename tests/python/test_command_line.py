@@ -221,7 +221,7 @@ class Init(Case):
         rows.to_csv(self.folder / "$sales.csv", index=False)
         self.propose("odd", "$sales.csv --null $none")
         roles = {column["name"]: column["role"] for column in self.ask("plan odd.yaml")["columns"]}
-        self.assertEqual(list(roles.items()), list(zip(rows, ["key", "feature", "feature", "target"], strict=True)))
+        self.assertEqual(list(roles.items()), list(zip(rows, ["key", "time", "feature", "target"], strict=True)))
         result = self.ask("run odd.yaml --workers 1 --set train.trees=1")
         self.assertEqual(result["rows"]["prepared"], (rows.iloc[:, -1] != "$none").sum())
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from unittest import mock
 
 import deltalake
+import pyarrow.parquet as pq
 from database_case import GATED, DatabaseCase, write_sqlite
 from standing_cluster import list_descendants
 
@@ -172,3 +173,13 @@ class DailyScoring(unittest.TestCase):
         deltalake.DeltaTable(folder / "data/activity").delete("logins > 2")
         write_sqlite(folder / "data/crm.db", "DELETE FROM accounts WHERE id = 399")
         self.assertEqual(run(re.search("export.*\n", first_days)[0] + repetition), [ninth[:-1], tenth])
+
+        carried = """
+            sheaf run job.yaml --set publish.request_table=accounts --set publish.model=carrier
+            sheaf sql --job job.yaml 'SELECT id, plan, seats FROM accounts' --to accounts.parquet
+            sheaf predict carrier@latest --table accounts=accounts.parquet --to raw
+            echo '{version: 1, name: all, model: carrier@latest, predict: {to: all/}}' > all.yaml
+            sheaf run all.yaml
+        """
+        run(re.search("export.*\n", first_days)[0] + carried)
+        self.assertEqual(pq.read_table(folder / "raw").sort_by("id"), pq.read_table(folder / "all").sort_by("id"))

@@ -123,7 +123,7 @@ class Calibration(package_case.Case):
     def test_invalid_jobs_name_the_fix(self):
         cases = {
             "write 0.9": {"evaluate": {"prediction_intervals": 90}},
-            "requires validation rows": {"split": {"test": 0.2}},
+            "requires validation rows": {"split": {"by": "stratified", "column": "x0", "test": 0.2}},
             "require regression": {"train": {"algorithm": "logistic_regression"}},
             "requires prediction intervals": {"evaluate": {"prediction_intervals": False, "metrics": "interval_width"}},
             "only the final model": {"tune": {"metric": "interval_score", "space": {"train.l1": [0.1, 1]}}},

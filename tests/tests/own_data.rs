@@ -31,7 +31,7 @@ fn generated_job_for_several_tables_runs_unchanged() {
     let text = std::fs::read_to_string(sheaf.folder().join("job.yaml")).unwrap();
     for line in [
         "  key: order_id",
-        "  group: customer_id",
+        "  time: at",
         "  positive: \"yes\"",
         "\"customers\".\"visits\"",
         "columns: at, parts:",
@@ -62,7 +62,7 @@ fn generated_jobs_for_ten_kinds_of_tables_run_unchanged() {
         ("gaps.csv", "x,price", |n| format!("{},{}", n % 7, ["NA", "1.5", "2.5", "4"][n % 4]), "IS NOT NULL"),
         ("keyed.csv", "id,x,price", |n| format!("{n},{},{n}.5", n % 7), "key: id  # a guess"),
         ("visits.csv", "x,patient,price", |n| format!("{},p{},{n}.5", n % 7, n % 40), "group: patient  # a guess"),
-        ("notes.csv", "x,note,price", |n| format!("{},said {n},{n}.5", n % 7), "ignore: [note]  # a guess"),
+        ("notes.csv", "x,note,price", |n| format!("{},said {n},{n}.5", n % 7), "- note  # names or short texts"),
         ("dated.csv", "x,sold,price", |n| format!("{},2026-03-{},{n}.5", n % 7, 10 + n % 20), "time: sold  # a guess"),
         ("parted/shop=a/1.csv", "x,price", |n| format!("{},{n}.5", n % 7), "120 rows, 3 columns"),
     ];

@@ -17,7 +17,7 @@ use sheaf_data_features::plan::plan;
 use sheaf_data_features::plan::write_scope::{WritingJob, record_read_files, report_overwritten_input};
 use sheaf_data_features::reader::ShardReader;
 use sheaf_data_features::score::error_limits::list_error_limit_jobs;
-use sheaf_data_features::score::{pipeline_features, set_scoring_input, training_parse_options};
+use sheaf_data_features::score::{CarriedRows, pipeline_features, set_scoring_input, training_parse_options};
 use sheaf_data_formats::database::scope::ExtractScope;
 use sheaf_data_output::StagedFile;
 use sheaf_data_output::files::{EncodedOutput, FileAssembler, FileDestination, FileLayout, FragmentTarget, copies_timestamps};
@@ -69,7 +69,17 @@ pub async fn predict(
     let mut cache = cache.filter(|_| is_piped && args.monitor != Some(OnOff::On));
     let record_file = cache.as_ref().and_then(|_| WatchedFile::for_record(&args, &target));
     let record = target.resolve(&args.model).await?;
-    let model_files = record_file.and_then(|file| Some([file, WatchedFile::for_artifact(&record, &target)?]));
+    // A command that gives other tables than the request table reads all tables itself, as it does for any model.
+    let is_request = matches!(&args.table[..], [(name, _)] if Some(name.as_str()) == record.job.request_table());
+    let carried = record.with_carried_tables().map_err(ExecutionError::from)?.filter(|_| is_request);
+    let labels = if carried.is_some() { LabelUse::Ignored } else { LabelUse::Optional };
+    let record = carried.unwrap_or(ModelRecord { carried: None, ..record });
+    if let Some(carried) = record.carried.as_ref().filter(|_| !args.local.quiet && !is_piped) {
+        eprintln!("using the tables that the model carries, as of {}", carried.as_of);
+    }
+    let model_files = record_file
+        .filter(|_| record.carried.is_none())
+        .and_then(|file| Some([file, WatchedFile::for_artifact(&record, &target)?]));
     let (python_args, python) = set_up_python(&args, &target, &record, is_piped).await?;
     let details = validate_extra_outputs(&args, &record)?;
     let data_flags = ScoringDataFlags { table: &args.table, input: args.input.as_deref(), set: &args.set };
@@ -78,7 +88,7 @@ pub async fn predict(
         Some((cache, _)) => cache.scorers.load(&target, &record, python.runner()).await?,
         None => ScoringModel::load(&target, &record, python.runner()).await?,
     };
-    set_scoring_input(&mut job, &record.tables, &pipeline_features(&model.artifact.pipeline), LabelUse::Optional);
+    set_scoring_input(&mut job, &record.tables, &pipeline_features(&model.artifact.pipeline), labels);
     job.scoring.iter_mut().for_each(|input| input.passthrough_columns.clone_from(&args.keep));
     job.tables.iter_mut().for_each(|table| table.csv.null.extend_from_slice(&args.null));
     details.query.iter().for_each(|query| query.adapt_scoring_job(&mut job));
@@ -219,7 +229,16 @@ async fn prepare_streaming(
         let registry = target.fetch_documents(record, &record.training_profile).await?;
         monitor = Some(DriftMonitor::open(registry, record, &model.artifact, request.job.monitor.as_deref()).await?);
     }
+    let mut carried = None;
+    if let Some(state) = &record.carried {
+        if target.cluster.is_some() {
+            let hint = "score a file with `--to DIR`, or in Python `model.predict(NAME=frame, keep=[...])`";
+            return Err(CommandError::usage(format!("the tables that this model carries stay on its cluster; {hint}")));
+        }
+        carried = Some(CarriedRows::load(&execution.stores, &state.tables).await?);
+    }
     let request = StreamingRequest {
+        carried,
         prediction: request,
         // Rows given with `--input` are already prepared, so the job's SQL is needed only for `--table`.
         is_prepared: args.input.is_some(),

@@ -162,7 +162,12 @@ pub async fn publish(PublishArgs { trial, name, alias, reproduce: args }: Publis
     restrict_to_trial(&mut job, &record, trial)?;
     job.evaluate.promotion = None;
     let original_publish = job.publish.take().unwrap_or_default();
-    job.publish = Some(PublishSpec { model: name.or(original_publish.model), alias, export: original_publish.export });
+    job.publish = Some(PublishSpec {
+        model: name.or(original_publish.model),
+        alias,
+        request_table: original_publish.request_table,
+        export: original_publish.export,
+    });
     let outcome = rerun_job(&target, &record, job, &args).await?;
     if let Some(result) = &outcome.result {
         print_job_result(args.embedded.local.output, result, target.cluster_flags.as_deref())?;

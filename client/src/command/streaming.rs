@@ -15,7 +15,7 @@ use sheaf_cluster_requests::job_request::{PredictRequest, pin_now};
 use sheaf_data_features::features::FitError;
 use sheaf_data_features::fitted::skew::SkewCounts;
 use sheaf_data_features::score::error_limits::find_error_limit;
-use sheaf_data_features::score::{StreamingScorer, WholeTable};
+use sheaf_data_features::score::{CarriedRows, StreamingScorer, WholeTable};
 use sheaf_errors::{ExecutionError, ExitReason};
 use sheaf_learn_statistics::drift::{DriftCounts, DriftSpec};
 use sheaf_model_score::model::may_use_current_time;
@@ -57,6 +57,8 @@ pub fn is_piped(args: &PredictArgs) -> Result<bool, CommandError> {
 
 /// The settings of a streaming prediction.
 pub struct StreamingRequest {
+    /// The other tables of the model, if it carries them.
+    pub carried: Option<CarriedRows>,
     pub prediction: PredictRequest,
     /// Whether the rows are already prepared. Otherwise they are those of the job's input table.
     pub is_prepared: bool,
@@ -79,7 +81,7 @@ pub fn score_stdin(
             "expected an Arrow IPC stream on standard input, but it is a terminal; to score a file, pass its path",
         ));
     }
-    let StreamingRequest { prediction, is_prepared, csv_options, drift_spec, threads, execution } = request;
+    let StreamingRequest { carried, prediction, is_prepared, csv_options, drift_spec, threads, execution } = request;
     let mut batches = StreamReader::try_new(stdin, None).map_err(|e| invalid_stream(&e))?;
     let schema = batches.schema();
     let key = PlanKey {
@@ -96,41 +98,57 @@ pub fn score_stdin(
     let rows = if let Some(plan) = model.plans.get(&key) {
         score_stream(&plan, &mut batches, &mut writer, *threads)?
     } else {
-        let mut scorer = sheaf_model_score::build_scorer(Arc::unwrap_or_clone(model.artifact), prediction);
-        scorer.drift.clone_from(drift_spec);
-        let now_ns = setup::now_ns();
-        let session = execution.create_session(now_ns);
-        let mut job = prediction.job.clone();
-        pin_now(&mut job, now_ns);
-        let plan = match is_prepared {
-            true => StreamingScorer::for_prepared_rows(&scorer, &schema, csv_options, &session),
-            false => runtime.block_on(StreamingScorer::for_table(&scorer, &job, &schema, &session, now_ns)),
-        };
-        if plan.is_err() && !is_prepared && runtime.block_on(WholeTable::is_needed(&job, &schema, &session, now_ns)) {
-            if let Some(table) = job.tables.iter().find(|table| find_error_limit(table).is_some()) {
-                return Err(CommandError::usage(format!(
-                    "the max_error_fraction of {} cannot be enforced on a stream; use `--table NAME=PATH --to DIR`, or in Python \
+        'scoring: {
+            let mut scorer = sheaf_model_score::build_scorer(Arc::unwrap_or_clone(model.artifact), prediction);
+            scorer.drift.clone_from(drift_spec);
+            let now_ns = setup::now_ns();
+            let session = execution.create_session(now_ns);
+            let mut job = prediction.job.clone();
+            pin_now(&mut job, now_ns);
+            let plan = match (is_prepared, carried) {
+                (_, Some(carried)) => {
+                    runtime.block_on(StreamingScorer::for_request(&scorer, (&job, carried), &schema, &session, now_ns))
+                }
+                (true, _) => StreamingScorer::for_prepared_rows(&scorer, &schema, csv_options, &session),
+                (false, _) => runtime.block_on(StreamingScorer::for_table(&scorer, &job, &schema, &session, now_ns)),
+            };
+            if plan.is_err() && !is_prepared && runtime.block_on(WholeTable::is_needed(&job, &schema, &session, now_ns)) {
+                if let Some(table) = job.tables.iter().find(|table| find_error_limit(table).is_some()) {
+                    return Err(CommandError::usage(format!(
+                        "the max_error_fraction of {} cannot be enforced on a stream; use `--table NAME=PATH --to DIR`, or in Python \
                      `model.predict(NAME=frame, keep=[...])`",
-                    table.name
-                )));
+                        table.name
+                    )));
+                }
+                // The query cannot run batch by batch, so read the whole stream into memory first.
+                let input_rows =
+                    batches.collect::<Result<Vec<_>, _>>().and_then(|input_rows| concat_batches(&schema, &input_rows));
+                let input_rows = input_rows.map_err(|e| invalid_stream(&e))?;
+                let table =
+                    runtime.block_on(WholeTable::prepare(&job, &input_rows, &session, now_ns)).map_err(scoring_failure)?;
+                let plan = StreamingScorer::for_prepared_rows(&scorer, table.schema(), csv_options, &session)
+                    .map_err(scoring_failure)?
+                    .with_drift_counts(drift_counts.clone());
+                let (predictions, skew) = table.score(&plan).map_err(scoring_failure)?;
+                writer.add(&predictions)?;
+                report_skew(&skew);
+                predictions.num_rows() as u64
+            } else {
+                let plan = Arc::new(plan.map_err(scoring_failure)?.with_drift_counts(drift_counts.clone()));
+                if carried.is_some() {
+                    // The SQL may combine the rows of a request.
+                    let rows = batches.collect::<Result<Vec<_>, _>>().and_then(|rows| concat_batches(&schema, &rows));
+                    let (predictions, skew) =
+                        plan.score_with_skew(&rows.map_err(|e| invalid_stream(&e))?).map_err(scoring_failure)?;
+                    writer.add(&predictions)?;
+                    report_skew(&skew);
+                    break 'scoring predictions.num_rows() as u64;
+                }
+                if !may_use_current_time(&job) {
+                    model.plans.insert(key, Arc::clone(&plan));
+                }
+                score_stream(&plan, &mut batches, &mut writer, *threads)?
             }
-            // The query cannot run batch by batch, so read the whole stream into memory first.
-            let input_rows = batches.collect::<Result<Vec<_>, _>>().and_then(|input_rows| concat_batches(&schema, &input_rows));
-            let input_rows = input_rows.map_err(|e| invalid_stream(&e))?;
-            let table = runtime.block_on(WholeTable::prepare(&job, &input_rows, &session, now_ns)).map_err(scoring_failure)?;
-            let plan = StreamingScorer::for_prepared_rows(&scorer, table.schema(), csv_options, &session)
-                .map_err(scoring_failure)?
-                .with_drift_counts(drift_counts.clone());
-            let (predictions, skew) = table.score(&plan).map_err(scoring_failure)?;
-            writer.add(&predictions)?;
-            report_skew(&skew);
-            predictions.num_rows() as u64
-        } else {
-            let plan = Arc::new(plan.map_err(scoring_failure)?.with_drift_counts(drift_counts.clone()));
-            if !may_use_current_time(&job) {
-                model.plans.insert(key, Arc::clone(&plan));
-            }
-            score_stream(&plan, &mut batches, &mut writer, *threads)?
         }
     };
     writer.finish(&ResultSummary { rows, truncated: false, seconds: start.elapsed().as_secs_f64() })?;

@@ -372,6 +372,8 @@ impl GarbageCollector<'_> {
             self.reachable.extend(record.job.tables.iter().flat_map(|table| extract_hashes(table.path.as_bytes())));
             let kept_extracts = record.result.extracts.iter().filter_map(|extract| extract.location.as_ref());
             self.reachable.extend(kept_extracts.flat_map(|location| extract_hashes(location.as_bytes())));
+            let carried = self.registry.find_carried(&record).await?.into_iter().flat_map(|carried| carried.tables.into_values());
+            carried.for_each(|location| self.reachable.extend(extract_hashes(location.as_bytes())));
             self.reachable.extend(record.blobs);
             // An export file may be shared with a removed version.
             unused_exports.retain(|file| record.exports.values().all(|export| export.file != *file));

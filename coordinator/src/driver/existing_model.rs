@@ -21,6 +21,9 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
     let (job, model) = (&existing.job, &existing.model);
     driver.existing_model = Some(model.clone());
     let plan = phases::plan_and_verify(driver, job).await?;
+    if job.refresh {
+        return Box::pin(refresh(driver, existing)).await;
+    }
     let CheckedRows { plan, dataset, checks, .. } = Box::pin(prepare_and_check(driver, job, plan)).await?;
     let mut report = JobReportBuilder::new(&dataset);
     report.checks = checks;
@@ -54,4 +57,14 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
         violation = predict::run_section(driver, job, section, model.clone(), &mut result).await?;
     }
     Ok(DriverOutput { result, violation })
+}
+
+/// Replaces the tables that the model carries.
+async fn refresh(
+    driver: &mut JobDriver,
+    ExistingModelJob { job, model, .. }: &ExistingModelJob,
+) -> Result<DriverOutput, ExecutionError> {
+    let record = driver.context.registry.resolve(&model.pinned_reference()).await?;
+    super::carried_tables::run(driver, job, record.job.request_table(), &record.job_id).await?;
+    Ok(DriverOutput { result: JobReportBuilder::default().build_result(driver, job, ResultState::Succeeded), violation: None })
 }

@@ -44,17 +44,27 @@ pub struct HoldoutEvaluator {
     job: Job,
     /// The held-out fold, or `None` if the validation split of `job` is held out.
     fold: Option<u32>,
+    /// Whether a later phase needs the models.
+    stores_models: bool,
 }
 
 impl HoldoutEvaluator {
     pub fn new(job: &Job, fold: u32) -> Self {
+        let stores_models = job.evaluate.needs_holdout() || job.stacks() || job.has_baseline_trial();
         match (&job.split, job.folds()) {
             // In a time-based split, a fold is the same job with its split moved to an earlier date.
-            (Some(SplitSpec::Time(split)), Some(_)) => {
-                Self { job: Job { split: split.backtest_fold(fold).map(SplitSpec::Time), ..job.clone() }, fold: None }
-            }
-            (_, folds) => Self { job: job.clone(), fold: folds.map(|_| fold) },
+            (Some(SplitSpec::Time(split)), Some(_)) => Self {
+                job: Job { split: split.backtest_fold(fold).map(SplitSpec::Time), ..job.clone() },
+                fold: None,
+                stores_models,
+            },
+            (_, folds) => Self { job: job.clone(), fold: folds.map(|_| fold), stores_models },
         }
+    }
+
+    /// Stores the models whether or not the job needs them.
+    pub fn storing_models(self) -> Self {
+        Self { stores_models: true, ..self }
     }
 
     /// Returns the encoding of the pipeline's features, with this evaluator's fold held out.
@@ -88,7 +98,6 @@ impl HoldoutEvaluator {
         metrics: &[String],
     ) -> Result<Vec<HoldoutResult>, ExecutionError> {
         let scoring_pipeline = pipeline.clone().for_scoring();
-        let stores_models = self.job.evaluate.needs_holdout() || self.job.stacks() || self.job.has_baseline_trial();
         let mut out = Vec::new();
         for learners in learners.chunks(penalty_grid::max_models_per_pass(&pipeline.schema)) {
             // With pruning enabled, under the parameter's current or former name, a model that did not converge was pruned.
@@ -99,7 +108,7 @@ impl HoldoutEvaluator {
             for FitResult { model, iterations, converged, warnings, .. } in self.train(runner, pipeline, learners).await? {
                 let mut result =
                     HoldoutResult { iterations, was_pruned: !converged && may_prune, warnings, ..HoldoutResult::default() };
-                if stores_models {
+                if self.stores_models {
                     result.model = Some(runner.driver.context.documents.put(&(&scoring_pipeline, &model)).await?);
                 }
                 results.push(result);

@@ -12,7 +12,8 @@ use sheaf_learn_statistics::moments::ColumnMoments;
 use sheaf_learn_statistics::profile::{ColumnProfile, ProfileOutput};
 use sheaf_model_registry::job_result::{
     DecisionRule, FeatureRanking, ForecastSummary, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField,
-    PREPARED_ROWS, PredictionIntervalSummary, PromotionResult, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
+    PREPARED_ROWS, PredictionIntervalSummary, PromotionResult, ResultState, SeenRows, TrainingRecipe, TrainingSummary,
+    TuningSummary,
 };
 
 use crate::driver::folds::{self, FoldResults};
@@ -44,6 +45,7 @@ pub struct JobReportBuilder {
     pub(super) recipe: Option<TrainingRecipe>,
     pub(super) decision: Option<DecisionRule>,
     pub(super) prediction_intervals: Option<PredictionIntervalSummary>,
+    pub(super) overlap: Option<Vec<SeenRows>>,
     pub(super) explanation: Option<ModelExplanation>,
     pub(super) features: Option<FeatureRanking>,
     pub(super) promotion: Option<PromotionResult>,
@@ -101,6 +103,7 @@ impl JobReportBuilder {
             forecast: self.forecast.clone(),
             tune: self.tune.clone(),
             decision: self.decision.clone(),
+            overlap: self.overlap.clone(),
             prediction_intervals: self.prediction_intervals.clone(),
             metrics: Some(metrics.map(|metrics| metrics.splits.clone()).unwrap_or_default()),
             undefined: metrics.map(|metrics| metrics.undefined.clone()).into(),

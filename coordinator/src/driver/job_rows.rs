@@ -8,7 +8,7 @@ use sheaf_job_spec::Job;
 use sheaf_model_registry::job_result::{RecipeStep, TrainingRecipe};
 
 use super::job_stages::{ExpandedJob, ResolvedJob};
-use super::{JobDriver, leakage, profile, split};
+use super::{JobDriver, profile, split};
 use crate::driver::job_report::JobReportBuilder;
 
 /// The prepared rows of a job, and the plan that produced them.
@@ -25,7 +25,7 @@ impl JobRows {
         Ok(ResolvedJob(Box::new(split::resolve_split(driver, submitted, &self.plan, &self.dataset).await?)))
     }
 
-    /// Profiles the columns, and warns about missing history and leaking groups.
+    /// Profiles the columns, and warns about missing history.
     pub async fn profile(
         &self,
         driver: &mut JobDriver,
@@ -34,9 +34,6 @@ impl JobRows {
     ) -> Result<(), ExecutionError> {
         report.profile = profile::profile_columns(driver, job, &self.plan, &self.dataset).await?;
         profile::report_missing_history(driver, job, &report.profile);
-        if let Some(warning) = leakage::check_group_leakage(job, &report.profile.columns) {
-            driver.warn(warning);
-        }
         Ok(())
     }
 

@@ -1,51 +1,138 @@
-//! Data leakage warnings. The heuristics use statistics that the job has already computed, and read no rows.
+//! Data leakage warnings: held-out rows that training has seen, and scores that are too good to be true.
 
+use serde_json::json;
+use sheaf_data_features::encoding::EncodingSpec;
 use sheaf_data_features::pipeline::artifact::ModelArtifact;
+use sheaf_errors::ExecutionError;
+use sheaf_job_spec::column_analysis::may_identify_entities;
 use sheaf_job_spec::{Job, SplitSpec};
-use sheaf_learn::metrics::{MetricsOutput, imbalance_robust_metrics};
+use sheaf_learn::metrics::overlap::{self, LossSummary, OverlapGroups, OverlapOutput, OverlapSpec};
+use sheaf_learn::metrics::{LOG_LOSS, MetricsOutput, imbalance_robust_metrics};
 use sheaf_learn_core::shard::DataSplit;
-use sheaf_learn_statistics::profile::ColumnProfile;
-use sheaf_table_spec::ColumnRoles;
+use sheaf_model_registry::job_result::SeenRows;
+use sheaf_model_spec::task::PredictionTask::{Binary, Multiclass, Regression};
 
+use super::evaluation_requests::{EvaluationData, build_fit_request};
 use super::folds::FoldResults;
-use super::model_analysis;
+use super::job_report::JobReportBuilder;
+use super::{JobDriver, model_analysis, profile};
 
-/// A column with fewer distinct values is treated as a category rather than an entity id.
-const MIN_DISTINCT_ENTITIES: u64 = 50;
-/// The mean number of training rows per entity that triggers the warning.
-///
-/// An id with more rows is more likely a shop or a product, which will also occur in new data.
-const ROWS_PER_ENTITY: std::ops::RangeInclusive<f64> = 1.5..=10.0;
+/// The number of features that are examined as entities.
+const MAX_ENTITIES: usize = 3;
+/// A value with more training rows than this, such as a shop or a common pattern, is expected in new rows too.
+const MAX_MATCHES: u64 = 50;
+/// Seen rows are reported from this fraction of the held-out rows, if their loss is below this fraction of that of unseen ones.
+const MIN_SEEN_FRACTION: f64 = 0.1;
+const MAX_LOSS_RATIO: f64 = 0.75;
+/// The least number of rows whose loss is compared, and the number of standard errors by which the losses must differ.
+const MIN_GROUP_ROWS: u64 = 30;
+const MIN_STANDARD_ERRORS: f64 = 3.0;
+/// The fraction of the held-out values outside the training range from which a feature is reported.
+const MIN_OUTSIDE_FRACTION: f64 = 0.5;
 /// A score that models rarely reach without leakage.
 const SUSPICIOUS_SCORE: f64 = 0.999;
 /// The number of held-out rows from which such a score is unlikely to be chance.
 const MIN_HELD_OUT_ROWS: u64 = 200;
 
-/// Returns a warning for the first id column whose entities a random split would divide between training and test.
-pub fn check_group_leakage(job: &Job, columns: &[ColumnProfile]) -> Option<String> {
-    let ColumnRoles { target, group, query, categorical, .. } = &job.columns;
-    // Only a random split without a group or query column can separate the rows of an entity.
-    if !matches!(job.split, Some(SplitSpec::Random { .. })) || group.is_some() || query.is_some() {
-        return None;
+/// Runs the `overlap` phase, which adds the losses on seen and unseen rows to the report, and warns about them.
+pub(super) async fn check_overlap(
+    driver: &mut JobDriver,
+    job: &Job,
+    data: &EvaluationData<'_>,
+    artifact: &ModelArtifact,
+    report: &mut JobReportBuilder,
+) -> Result<(), ExecutionError> {
+    let task = artifact.model.task();
+    let Some(metrics) = report.metrics.as_ref().filter(|_| job.forecast.is_none() && !artifact.uses_python()) else {
+        return Ok(());
+    };
+    let Some(split) = model_analysis::last_evaluated_split(metrics).filter(|split| *split != DataSplit::Train) else {
+        return Ok(());
+    };
+    let held_out_rows = metrics.rows.get(split.name()).copied().unwrap_or(0);
+    let features = &artifact.pipeline.schema.features;
+    let has_keys = features.iter().any(|feature| feature.kind.width() == 0);
+    if held_out_rows < MIN_HELD_OUT_ROWS || !matches!(task, Regression | Binary | Multiclass) || has_keys {
+        return Ok(());
     }
-    // The split hashes the key, so rows with the same key stay together.
-    let is_key = |name: &String| job.columns.key == std::slice::from_ref(name);
-    let is_intentional = |name: &String| is_key(name) || target.as_ref() == Some(name) || categorical.contains(name);
-    let rows_per_entity = |column: &ColumnProfile| column.rows.saturating_sub(column.missing) as f64 / column.distinct as f64;
-    let mut id_columns = columns.iter().filter(|column| is_id_column_name(&column.name) && !is_intentional(&column.name));
-    let column = id_columns
-        .find(|column| column.distinct >= MIN_DISTINCT_ENTITIES && ROWS_PER_ENTITY.contains(&rows_per_entity(column)))?;
-    let (name, rows) = (&column.name, rows_per_entity(column));
-    Some(format!(
-        "possible leakage: each `{name}` has about {rows:.0} training rows, and a random split puts other rows of the \
-         same `{name}` in the test set; use `split: {{by: group, column: {name}}}` to keep them together, or run `sheaf \
-         data profile` for details"
-    ))
+
+    let columns = report.profile.columns.iter().filter(|column| may_identify_entities(column));
+    let mut entities: Vec<(usize, u64)> = columns
+        .filter_map(|column| Some((features.iter().position(|feature| feature.name == column.name)?, column.distinct)))
+        .collect();
+    entities.sort_by_key(|&(feature, distinct)| (features[feature].kind.width() == 1, std::cmp::Reverse(distinct)));
+    entities.truncate(MAX_ENTITIES);
+    let output: OverlapOutput = match driver.enter_phase(overlap::NAME, "").await? {
+        Some(output) => output,
+        None => {
+            let mut model = artifact.model.without_intervals().clone();
+            model.pack();
+            let spec = OverlapSpec { model, split, rows: data.dataset.rows(), held_out_rows, entities: entities.clone() };
+            let request =
+                build_fit_request(overlap::NAME, overlap::NAME, EncodingSpec::features(job, &artifact.pipeline), json!(spec));
+            let output = profile::compute(driver, data.dataset, request).await?;
+            driver.finish_phase(&output).await?;
+            output
+        }
+    };
+
+    let names = std::iter::once(None).chain(entities.iter().map(|(feature, _)| Some(features[*feature].name.clone())));
+    let to_metric = |losses: LossSummary| losses.mean().map(|loss| if task == Regression { loss.sqrt() } else { loss });
+    let mut sections = Vec::new();
+    let mut warning = None;
+    for (entity, groups) in names.zip(&output.groups) {
+        let section = SeenRows {
+            entity,
+            split: split.name().to_owned(),
+            metric: if task == Regression { "rmse" } else { LOG_LOSS }.to_owned(),
+            seen_rows: groups.seen.rows,
+            seen: to_metric(groups.seen),
+            unseen_rows: groups.unseen.rows,
+            unseen: to_metric(groups.unseen),
+            hidden: to_metric(groups.hidden),
+        };
+        warning = warning.or_else(|| describe_leak(job, &section, groups));
+        sections.push(section);
+    }
+    report.overlap = Some(sections);
+
+    let outside = features.iter().zip(&output.outside_fractions).filter(|(_, fraction)| **fraction >= MIN_OUTSIDE_FRACTION);
+    let outside: Vec<String> = outside.take(5).map(|(feature, _)| format!("`{}`", feature.name)).collect();
+    let range_warning = (!outside.is_empty()).then(|| {
+        let advice =
+            "the model has to extrapolate, which trees cannot; use a difference or a rate, or list it in `columns.ignore`";
+        format!("most {} values of {} lie outside the range of the training rows, so {advice}", split.name(), outside.join(", "))
+    });
+    warning.into_iter().chain(range_warning).for_each(|warning| driver.warn(warning));
+    Ok(())
 }
 
-fn is_id_column_name(name: &str) -> bool {
-    let lower = name.to_lowercase();
-    lower.ends_with("_id") || lower.starts_with("id_") || name.ends_with("Id") || name.ends_with("ID")
+/// Returns a warning if the model is much better on the seen rows, unless the job has settled the question.
+fn describe_leak(job: &Job, section: &SeenRows, groups: &OverlapGroups) -> Option<String> {
+    let OverlapGroups { seen, unseen, hidden, matches } = *groups;
+    let (others, their_metric) =
+        if unseen.rows >= MIN_GROUP_ROWS { (unseen, section.unseen?) } else { (hidden, section.hidden?) };
+    let (seen_loss, other_loss) = (seen.mean()?, others.mean()?);
+    let fraction = seen.rows as f64 / (seen.rows + unseen.rows) as f64;
+    let is_common = seen.rows >= MIN_GROUP_ROWS && fraction >= MIN_SEEN_FRACTION && matches <= MAX_MATCHES * seen.rows;
+    let is_better = seen_loss < MAX_LOSS_RATIO * other_loss
+        && other_loss - seen_loss > MIN_STANDARD_ERRORS * (seen.variance_of_mean() + others.variance_of_mean()).sqrt();
+    let is_random = matches!(job.split, Some(SplitSpec::Random { .. })) && job.columns.split_group().is_none();
+    let (shared, advice) = match &section.entity {
+        None => ("are copies of training rows".to_owned(), "remove duplicates, and check the joins in `prepare`".to_owned()),
+        Some(name) if is_random && !job.columns.categorical.contains(name) => (
+            format!("have a value of `{name}` that occurs in training"),
+            format!(
+                "if new rows will have new values, set `columns.group` to `{name}`, and otherwise list it in `columns.categorical`"
+            ),
+        ),
+        Some(_) => return None,
+    };
+    let SeenRows { split, metric, seen, .. } = section;
+    (is_common && is_better).then(|| {
+        let losses = format!("their {metric} is {:.4}, against {their_metric:.4} for unseen ones", seen.unwrap_or_default());
+        format!("possible leakage: {:.0} % of the {split} rows {shared}, and {losses}; {advice}", 100.0 * fraction)
+    })
 }
 
 /// Returns a warning if the model is almost perfect on held-out rows, which suggests target leakage.

@@ -5,6 +5,7 @@
 //! its drivers stop without recording or removing anything.
 
 mod calibration;
+mod carried_tables;
 pub mod checkpoint;
 mod checks;
 mod commit_decision;
@@ -23,6 +24,7 @@ mod forecast_backtest;
 mod forecast_series;
 mod forecast_summary;
 mod holdout;
+mod inner_holdout;
 mod job_report;
 mod job_rows;
 mod job_stages;

@@ -24,7 +24,6 @@ use super::JobDriver;
 use super::evaluation_requests::{EvaluationData, build_fit_request};
 use super::folds::{FoldResults, HoldoutModels};
 use super::holdout::HoldoutEvaluator;
-use super::job_stages::SearchJob;
 use super::stage_runner::StageRunner;
 
 const PHASE: &str = "fit intervals";
@@ -50,7 +49,7 @@ struct FittedIntervals {
 /// If the model was refitted on its validation rows, `backtested` is the one from before.
 pub(super) async fn run(
     driver: &mut JobDriver,
-    SearchJob(job): &SearchJob,
+    job: &Job,
     data: &EvaluationData<'_>,
     folds: Option<&FoldResults>,
     backtested: Option<&ModelArtifact>,

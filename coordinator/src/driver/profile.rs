@@ -25,6 +25,8 @@ use sheaf_model_registry::profile::TrainingProfile;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
 
+use super::folds::HoldoutModels;
+use super::inner_holdout::InnerHoldout;
 use super::{JobDriver, phases};
 use crate::jobs::validate::stops_early;
 
@@ -93,6 +95,7 @@ pub struct ProfiledModel<'a> {
     pub dataset: &'a Dataset,
     /// The series of a forecast.
     pub series: Option<&'a (DatasetPlan, Dataset)>,
+    pub(super) inner: Option<&'a InnerHoldout>,
 }
 
 impl ProfiledModel<'_> {
@@ -115,6 +118,11 @@ impl ProfiledModel<'_> {
             profile.series = compute::<ProfileOutput>(driver, dataset, request).await?.columns;
         } else if let Some(split) = self.find_held_out_split(split_rows).filter(|_| !profile.predictions.is_empty()) {
             profile.held_out_predictions = self.profile_predictions(driver, split, split_rows[split as usize]).await?;
+        } else if let Some(InnerHoldout { job, folds, .. }) = self.inner.filter(|inner| inner.folds.rows() >= MIN_HELD_OUT_ROWS) {
+            let (pipeline, model) =
+                HoldoutModels { folds: Some(folds), artifact: self.artifact }.load(driver, /* fold */ 0).await?;
+            let held_out = ProfiledModel { job, artifact: &ModelArtifact::new(pipeline, model), ..*self };
+            profile.held_out_predictions = held_out.profile_predictions(driver, DataSplit::Validation, folds.rows()).await?;
         }
         if self.artifact.model.task().has_metrics() {
             profile.training_rows = self.sketch_training_rows(driver, split_rows).await?;

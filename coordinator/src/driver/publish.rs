@@ -12,6 +12,7 @@ use sheaf_model_interop::onnx;
 use sheaf_model_registry::job_result::{FeatureRanking, JobResult, ModelIdentity, NullableField, RankingCriterion, ResultState};
 use sheaf_model_registry::models::{ExportedFile, ModelId, ModelRecord};
 
+use super::inner_holdout::InnerHoldout;
 use super::job_rows::JobRows;
 use super::job_stages::RecordedJob;
 use super::profile::ProfiledModel;
@@ -25,7 +26,7 @@ pub(super) async fn publish(
     driver: &mut JobDriver,
     RecordedJob { job, resolved_split }: &RecordedJob,
     JobRows { plan: dataset_plan, dataset, series }: &JobRows,
-    artifact: &ModelArtifact,
+    (artifact, inner): (&ModelArtifact, Option<&InnerHoldout>),
     mut report: JobReportBuilder,
     violation: Option<String>,
 ) -> Result<DriverOutput, ExecutionError> {
@@ -41,7 +42,8 @@ pub(super) async fn publish(
         Some(document) => (driver.context.documents.put(artifact).await?, document.clone()),
         None => {
             let trained_job = Box::new(Job { split: resolved_split.clone(), ..Job::clone(job) });
-            let model = ProfiledModel { job: &trained_job, artifact, plan: dataset_plan, dataset, series: series.as_deref() };
+            let model =
+                ProfiledModel { job: &trained_job, artifact, plan: dataset_plan, dataset, series: series.as_deref(), inner };
             let profile = Box::pin(model.compute_profile(driver, report.split_row_counts(), report.take_profile())).await?;
             futures::try_join!(driver.context.documents.put(artifact), driver.context.documents.put(&profile))?
         }
@@ -80,6 +82,7 @@ pub(super) async fn publish(
         imported: None,
         blobs: artifact.list_blobs(job),
         has_imported_code,
+        carried: None,
         exports: BTreeMap::new(),
         tables: table_read_options(&job.tables, &dataset_plan.with_all_tables().dataset),
         training_profile: Some(training_profile.clone()),
@@ -94,7 +97,12 @@ pub(super) async fn publish(
         let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());
         driver.decide_commit(Some(training_profile)).await?;
         let exports = export_model(driver, publish_spec, &name, artifact).await?;
+        let carried = registry.find_carried(&record).await?;
         let published = registry.publish(&name, ModelRecord { exports, ..record }).await?;
+        // An equivalent model keeps its version, and gets the newer rows.
+        if let Some(carried) = carried.filter(|_| published.job_id != driver.job.0) {
+            registry.store_carried(&published.job_id, driver.now_ns, &carried).await?;
+        }
         driver.effects.record_published(format!("the model {name}@{}", published.version.unwrap_or_default()));
         crash::crash_point("after-publish");
         report.model = Some(ModelIdentity {

@@ -1,6 +1,8 @@
 //! The training pipeline: the phases from fitting the features to publishing the model and predicting with it.
 
-use serde_json::json;
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
 use sheaf_data_features::encoding::EncodingSpec;
 use sheaf_data_features::fitted::skew::SkewReference;
 use sheaf_data_features::pipeline::artifact::{ModelArtifact, PythonProvenance};
@@ -19,13 +21,16 @@ use super::job_stages::{ExpandedJob, SearchJob, SelectedJob};
 use super::publish::{publish, trained_model_id};
 use super::tune::stacking::StackedTrial;
 use super::{
-    DriverOutput, JobDriver, calibration, explain, folds, forecast_backtest, leakage, model_analysis, predict,
-    prediction_intervals, thresholds, tune, write_section,
+    DriverOutput, JobDriver, calibration, carried_tables, explain, folds, forecast_backtest, inner_holdout, leakage,
+    model_analysis, predict, prediction_intervals, thresholds, tune, write_section,
 };
 use crate::driver::evaluation::evaluate;
 use crate::driver::job_report::JobReportBuilder;
 use crate::jobs::validate::output_sections::scoring_job;
 use crate::jobs::validate::{EARLY_STOPPING, stops_early, task_of};
+
+/// The parameter of boosting that the inner holdout chooses.
+const TREES: &str = "trees";
 
 /// Runs the phases that follow the profile of the rows.
 pub(super) async fn run(
@@ -43,8 +48,18 @@ pub(super) async fn run(
         fit_features(driver, "fit features", &search.0, (&rows.plan, &rows.dataset), warm_start_model.as_ref()).await?;
     let task = search.0.train.as_ref().map_or(PredictionTask::Regression, task_of);
     let data = &EvaluationData::new(&search.0, task, &rows.plan, &rows.dataset)?;
-    let selection = Box::pin(select_candidate(driver, &search, pipeline, data, &mut report)).await?;
+    let mut selection = Box::pin(select_candidate(driver, &search, pipeline, data, &mut report)).await?;
     Box::pin(check_and_write_features(driver, &selection, rows, &mut report)).await?;
+    let mut adaptive_defaults = expanded.0.choose_adaptive_defaults(selection.learner, rows.dataset.rows());
+    let max_trees =
+        adaptive_defaults.get(TREES).and_then(Value::as_u64).filter(|_| !search.0.train.as_ref().is_some_and(stops_early));
+    let known_rows = (data, report.profile.columns.as_slice());
+    let inner =
+        Box::pin(inner_holdout::run(driver, &search.0, max_trees, known_rows, selection.pipeline.target.as_ref())).await?;
+    if let Some((trees, train)) = inner.as_ref().and_then(|inner| inner.trees).zip(selection.job.0.train.as_mut()) {
+        train.params.insert(TREES.to_owned(), json!(trees));
+        adaptive_defaults.insert(TREES.to_owned(), json!(trees));
+    }
     let SelectedJob(job) = &selection.job;
     let Some(train) = &job.train else {
         return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Succeeded), violation: None });
@@ -55,7 +70,8 @@ pub(super) async fn run(
         report.folds = folds::cross_validate(driver, job, train, data, &selection.pipeline).await?;
     }
     let mut artifact = if selection.members.is_empty() {
-        Box::pin(train_single_model(driver, expanded, &selection, train, rows, warm_start_model.as_ref(), &mut report)).await?
+        Box::pin(train_single_model(driver, adaptive_defaults, &selection, train, rows, warm_start_model.as_ref(), &mut report))
+            .await?
     } else {
         Box::pin(train_ensemble(driver, job, &selection.members, data)).await?
     };
@@ -65,22 +81,28 @@ pub(super) async fn run(
         true => Some(Box::pin(forecast_backtest::refit(driver, job, train, data, &mut artifact, &mut report)).await?),
         false => None,
     };
+    let (held_out_job, folds) =
+        inner.as_ref().map_or((&*search.0, report.folds.as_ref()), |inner| (&inner.job, Some(&inner.folds)));
     report.prediction_intervals =
-        Box::pin(prediction_intervals::run(driver, &search, data, report.folds.as_ref(), backtested.as_ref(), &mut artifact))
-            .await?;
+        Box::pin(prediction_intervals::run(driver, held_out_job, data, folds, backtested.as_ref(), &mut artifact)).await?;
     if let Some(first) = backtested {
         Box::pin(forecast_backtest::evaluate_both(driver, job, data, first, &artifact, &mut report)).await?;
     } else if artifact.pipeline.target.is_some() || artifact.model.task().is_evaluated_without_target() {
         // An anomaly detector is evaluated only if the job has a target column.
         Box::pin(evaluate(driver, job, data, &EncodingSpec::features(job, &artifact.pipeline), &artifact, &mut report)).await?;
     }
+    Box::pin(leakage::check_overlap(driver, job, data, &artifact, &mut report)).await?;
     artifact.skew_reference = SkewReference::new(job, &artifact.pipeline, &report.profile.columns);
     report.sha256 = artifact.sha256()?;
     let violation = assess_model(driver, &selection.job, train, &artifact, &mut report);
 
     // Publish the model, and run the `predict` section if it met its thresholds.
     let recorded = selection.job.for_record(submitted);
-    let mut output = Box::pin(publish(driver, &recorded, rows, &artifact, report, violation)).await?;
+    if violation.is_none() {
+        let owner = driver.job.0.clone();
+        Box::pin(carried_tables::run(driver, submitted, submitted.request_table(), &owner)).await?;
+    }
+    let mut output = Box::pin(publish(driver, &recorded, rows, (&artifact, inner.as_ref()), report, violation)).await?;
     if let (Some(section), None) = (&job.predict, &output.violation) {
         let model = trained_model_id(driver, &artifact, &output.result).await?;
         let scoring = Box::pin(resolve_scoring_job(driver, scoring_job(submitted, &rows.plan), job, section)).await?;
@@ -149,19 +171,18 @@ async fn check_and_write_features(
 /// Trains the selected candidate on all training rows, and adds its summary to the report.
 async fn train_single_model(
     driver: &mut JobDriver,
-    ExpandedJob(expanded): &ExpandedJob,
+    adaptive_defaults: BTreeMap<String, Value>,
     selection: &CandidateSelection,
     train: &TrainSpec,
     rows: &JobRows,
     warm_start_model: Option<&ModelArtifact>,
     report: &mut JobReportBuilder,
 ) -> Result<ModelArtifact, ExecutionError> {
-    let CandidateSelection { job: SelectedJob(job), pipeline, learner, .. } = selection;
+    let CandidateSelection { job: SelectedJob(job), pipeline, .. } = selection;
     let params = final_params(job, train, report.folds.as_ref());
     let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
     let trained = train_model(driver, job, (train, params), pipeline, &rows.dataset, warm_start_model).await?;
 
-    let adaptive_defaults = expanded.choose_adaptive_defaults(*learner, rows.dataset.rows());
     report.training = Some(trained.summary(train, early_stopping, adaptive_defaults));
     report.regression_summary = trained.regression_summary;
     let model = job.restore_target_unit(trained.fitted.model);

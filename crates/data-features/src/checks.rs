@@ -107,6 +107,7 @@ impl CheckSource {
         };
         let Job { version, name, seed, params, shard_rows, python, functions, sql_models, .. } = job.clone();
         Ok(Job {
+            refresh: false,
             pool: None,
             catalog: None,
             monitor: None,

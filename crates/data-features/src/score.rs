@@ -33,7 +33,7 @@ use crate::score::recommendations::RecommenderColumns;
 pub use imported_names::{IMPORT_STEP, match_imported_names};
 pub use input::{pipeline_features, set_scoring_input, training_parse_options};
 use optional_outputs::DetailColumns;
-pub use streaming::{StreamingScorer, WholeTable, flatten_structs};
+pub use streaming::{CarriedRows, StreamingScorer, WholeTable, flatten_structs};
 
 impl ScorerSpec {
     /// Enables drift monitoring for rows with the schema `prepared`. Slice columns (by whose values drift is broken

@@ -4,12 +4,15 @@
 //! job is sent and stored as the canonical JSON of [`Job`], with sorted keys and defaults filled in.
 
 pub mod automl;
+pub mod carried_tables;
 pub mod catalog;
 pub mod checks;
+pub mod column_analysis;
 mod evaluate;
 pub mod features;
 pub mod file;
 pub mod forecast;
+pub mod inner_holdout;
 mod monitor;
 mod prediction_details;
 pub mod python;
@@ -121,6 +124,9 @@ pub struct Job {
     /// Registry name and alias of the model. If `None`, the model is stored under the job ID.
     #[serde(default)]
     pub publish: Option<PublishSpec>,
+    /// Whether the job only replaces the tables that its existing model carries.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refresh: bool,
     /// Batch prediction, which runs after all other phases have succeeded.
     #[serde(default)]
     pub predict: Option<PredictSection>,
@@ -267,6 +273,9 @@ pub struct PublishSpec {
     /// Additional formats to export the model to.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub export: Vec<ExportFormat>,
+    /// The table whose rows a request gives. The model carries what its query reads besides.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub request_table: Option<String>,
 }
 
 /// A third-party model format.
@@ -363,6 +372,7 @@ impl Job {
     /// Creates an empty job with the given name.
     pub fn named(name: impl Into<String>) -> Self {
         Self {
+            refresh: false,
             version: 1,
             name: name.into(),
             seed: 0,

@@ -377,8 +377,12 @@ impl EncodedSchema {
         self.features.iter().any(|feature| feature.kind.is_sparse())
     }
 
-    /// Returns the number of inputs that trees split on: one for each index of a sparse feature, and one for each other
-    /// feature.
+    /// Returns the number of inputs that trees split on. Beside a sparse feature, each category is an input of its own.
+    pub fn count_tree_inputs(&self) -> usize {
+        if self.is_sparse() { self.width() } else { self.features.len() }
+    }
+
+    /// Returns the number of indices of the sparse features, plus the number of the other features.
     pub fn count_inputs(&self) -> usize {
         self.features.iter().map(|feature| if feature.kind.is_sparse() { feature.kind.width() } else { 1 }).sum()
     }

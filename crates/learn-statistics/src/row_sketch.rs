@@ -83,7 +83,7 @@ fn round_to_bits(value: f64) -> u64 {
 }
 
 /// Applies one step of SplitMix64. Stored sketches depend on it.
-fn mix(state: u64) -> u64 {
+pub fn mix(state: u64) -> u64 {
     let mut bits = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -156,8 +156,7 @@ impl TreeModel {
     /// # Errors
     /// Returns an error if the number of outputs differs, or a tree is malformed or refers to an unknown feature.
     pub fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
-        schema.check_all_sparse_or_all_dense("trees")?;
-        let (features, classes) = (schema.count_inputs(), schema.classes.len());
+        let (features, classes) = (schema.count_tree_inputs(), schema.classes.len());
         if self.outputs() != if self.task == PredictionTask::Multiclass { classes } else { 1 } {
             let outputs = self.outputs();
             return Err(LearnError::Data(format!(
@@ -328,8 +327,8 @@ impl ModelKind for TreeModel {
     }
 
     fn importances(&self, schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
-        let mut totals = importance(&self.trees, schema.count_inputs() + self.encodings.len());
-        for (encoded, encoding) in totals.split_off(schema.count_inputs()).into_iter().zip(&self.encodings) {
+        let mut totals = importance(&self.trees, schema.count_tree_inputs() + self.encodings.len());
+        for (encoded, encoding) in totals.split_off(schema.count_tree_inputs()).into_iter().zip(&self.encodings) {
             let total = &mut totals[encoding.feature as usize];
             total.gain += encoded.gain;
             total.cover += encoded.cover;
@@ -337,8 +336,8 @@ impl ModelKind for TreeModel {
         }
         let mut input_importances = totals.into_iter();
         let mut importances_by_name = BTreeMap::new();
+        let is_sparse = schema.is_sparse();
         for feature in &schema.features {
-            let is_sparse = feature.kind.is_sparse();
             let importances = input_importances.by_ref().take(if is_sparse { feature.kind.width() } else { 1 }).enumerate();
             let name = |index: usize| if is_sparse { feature.expanded_name(index) } else { feature.name.clone() };
             importances_by_name.extend(

@@ -77,6 +77,7 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     statistic_entry("power", "the power transform exponent that makes each column closest to normal", |spec, _| power_transform::build(spec)),
     statistic_entry("predictions", "a model's predictions on one data split", |spec, _| predictions::build(spec)),
     statistic_entry("profile", "per-column profile of the training rows", profile::build),
+    statistic_entry(crate::metrics::overlap::NAME, "loss on the held-out rows that training has seen, and on the others", |spec, _| crate::metrics::overlap::build(spec)),
     statistic_entry("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
     statistic_entry(summary::NAME, "standard errors, deviance and AIC of an unpenalized linear model", summary::build),
     statistic_entry("relations", "association of each column with the target", |spec, _| target_association::build(spec)),

@@ -80,5 +80,5 @@ pub async fn unpack(bytes: &[u8], documents: &DocumentStore) -> Result<ModelReco
     }
     // The file's own value of this field is not trusted.
     let has_imported_code = artifact.uses_python() || packed.record.job.uses_python();
-    Ok(ModelRecord { has_imported_code, ..packed.record })
+    Ok(ModelRecord { has_imported_code, carried: None, ..packed.record })
 }

@@ -34,7 +34,7 @@ use sheaf_table_spec::table_version::TableVersion;
 
 pub use self::evaluation::{
     BaselineComparison, ConfidenceIntervals, DecisionRule, LimitResult, MetricDifference, MetricValues, ModelExplanation,
-    PermutationImportance, PredictionIntervalSummary, SliceMetrics,
+    PermutationImportance, PredictionIntervalSummary, SeenRows, SliceMetrics,
 };
 pub use self::extract::DatabaseExtract;
 pub use self::forecast::{ForecastSummary, SampleSeries};
@@ -142,6 +142,9 @@ result_structs! {
         /// The prediction intervals of a regression model.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub prediction_intervals: Option<PredictionIntervalSummary>,
+        /// The loss on held-out rows and entities that also occur in training, and on the others.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub overlap: Option<Vec<SeenRows>>,
         /// The metrics of each data split.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub metrics: Option<PerSplit<MetricValues>>,

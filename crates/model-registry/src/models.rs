@@ -8,11 +8,13 @@
 //! its own ID, and a resumed job checks this claim first.
 
 mod aliases;
+mod carried;
 mod latest;
 mod paging;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::carried::CarriedTables;
 use crate::versioned::read_listed;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -97,6 +99,9 @@ pub struct ModelRecord {
     /// Whether the model runs Python code and came from a file. Commands run such code only with `--allow-python`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_imported_code: bool,
+    /// The tables that the model carries. They change, so [`ModelRegistry::resolve`] looks them up each time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub carried: Option<CarriedTables>,
 }
 
 impl ModelRecord {
@@ -142,6 +147,7 @@ impl ModelRecord {
         self.sha256 == other.sha256
             && (self.numeric_version >= other.numeric_version || other.imported.is_some())
             && other.exports.keys().all(|format| self.exports.contains_key(format))
+            && self.job.request_table() == other.job.request_table()
             && scoring_settings(self) == scoring_settings(other)
     }
 
@@ -364,6 +370,11 @@ impl ModelRegistry {
 
     /// Returns the record for `name@version`, `name@alias`, `name@latest`, `name` (the latest version) or a job ID.
     pub async fn resolve(&self, reference: &str) -> Result<ModelRecord, RegistryError> {
+        let record = self.read_record(reference).await?;
+        Ok(ModelRecord { carried: self.find_carried(&record).await?, ..record })
+    }
+
+    async fn read_record(&self, reference: &str) -> Result<ModelRecord, RegistryError> {
         let Some(version) = self.resolve_version(reference).await? else { return self.resolve_job_id(reference).await };
         let name = model_name(reference);
         if let Some(record) = ModelRecord::read(&self.store, &version_file(name, version)).await? {

@@ -64,7 +64,7 @@ impl ExistingModelJob {
     pub fn evaluates_model(&self) -> bool {
         let (requests_evaluation, writes) =
             (self.job.evaluate != EvaluateSpec::default(), self.job.write != WriteSpec::default());
-        !self.is_monitoring_job && (requests_evaluation || (self.job.predict.is_none() && !writes))
+        !self.is_monitoring_job && !self.job.refresh && (requests_evaluation || (self.job.predict.is_none() && !writes))
     }
 
     /// Returns a job over the monitored rows that have a label, or `None` if no row can have one.

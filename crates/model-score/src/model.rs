@@ -13,7 +13,9 @@ use sheaf_cluster_requests::job_request::{pin_now, prepare_only};
 use sheaf_data_features::features::warm_up_python;
 use sheaf_data_features::fitted::skew::SkewCounts;
 use sheaf_data_features::pipeline::artifact::ModelArtifact;
-use sheaf_data_features::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input, training_parse_options};
+use sheaf_data_features::score::{
+    CarriedRows, ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input, training_parse_options,
+};
 use sheaf_data_formats::convert::is_omitted_field;
 use sheaf_data_formats::types;
 use sheaf_errors::suggest::closest_name;
@@ -51,6 +53,8 @@ pub struct LoadedModel {
     uses_current_time: bool,
     /// The plans of the recommender queries that have been requested.
     query_plans: Mutex<BTreeMap<RecommenderQuery, Arc<ScoringPlan>>>,
+    /// The record whose job reads the carried tables, and their rows.
+    carried: Option<Box<(ModelRecord, CarriedRows)>>,
     scorer: ScorerSpec,
     execution: ExecutionContext,
     /// Keeps the models that the SQL calls in memory.
@@ -126,6 +130,10 @@ impl LoadedModel {
                 .with_drift_counts(drift_counts);
         let prepared = ScoringPlan::new(columns, format, streaming_scorer, imported_columns(&record));
         let uses_current_time = may_use_current_time(&record.job);
+        let mut carried = None;
+        if let Some((rewritten, state)) = record.with_carried_tables()?.zip(record.carried.as_ref()) {
+            carried = Some(Box::new((rewritten, CarriedRows::load(&store.stores, &state.tables).await?)));
+        }
         // `plan_table_rows` needs `self`, so `table_plan` starts with a placeholder.
         let mut model = Self {
             record,
@@ -135,12 +143,25 @@ impl LoadedModel {
             table_plan: Err(String::new()),
             uses_current_time,
             query_plans: Mutex::default(),
+            carried,
             scorer,
             execution,
             _called_models: called_models,
         };
         model.table_plan = model.plan_table_rows(now_ns).await.map(|scoring_plan| Mutex::new((now_ns, scoring_plan)));
+        if model.carried.is_some() {
+            // Callers rely on such a model to take raw rows. Its indexes make planning expensive.
+            let plan =
+                model.table_plan.as_ref().map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason.clone()))?;
+            let uses_now = plan.lock().unwrap_or_else(PoisonError::into_inner).1.scorer.uses_now;
+            model.uses_current_time = uses_now;
+        }
         Ok(model)
+    }
+
+    /// Returns whether scoring may block the thread for which other tasks wait.
+    pub fn may_block(&self) -> bool {
+        self.uses_python || self.carried.is_some()
     }
 
     /// Starts Python and loads the code and weights of a model that uses it. This blocks, for minutes if packages must be
@@ -203,28 +224,34 @@ impl LoadedModel {
 
     /// Plans the scoring of raw table rows at the time `now_ns`, or returns the reason why the model cannot score them.
     async fn plan_table_rows(&self, now_ns: i64) -> Result<Arc<ScoringPlan>, String> {
-        let table_options = match &self.record.tables[..] {
+        let record = self.carried.as_ref().map_or(&self.record, |carried| &carried.0);
+        let table_options = match &record.tables[..] {
             [table_options] => table_options,
             [] => return Err("it was imported, or trained by version 0.1".to_owned()),
-            tables => return Err(format!("its query reads {} tables", tables.len())),
+            tables => {
+                return Err(format!("its query reads {} tables, and it carries none (`publish.request_table`)", tables.len()));
+            }
         };
-        let mut job: Job = prepare_only(&self.record.job_with_inferred_tables());
-        job.tables.retain(|table| table.sql.is_some() || table.name == table_options.name);
-        set_scoring_input(&mut job, &self.record.tables, &pipeline_features(&self.scorer.pipeline), LabelUse::Ignored);
+        let mut job: Job = prepare_only(&record.job_with_inferred_tables());
+        job.tables.retain(|table| table.sql.is_some() || table.name == table_options.name || self.carried.is_some());
+        set_scoring_input(&mut job, &record.tables, &pipeline_features(&self.scorer.pipeline), LabelUse::Ignored);
         // Replace the training run's `$now` with the current time.
         job.params.remove("now");
         pin_now(&mut job, now_ns);
         let fields =
             table_options.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
         let columns = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let planned = StreamingScorer::for_table(&self.scorer, &job, &columns, &self.execution.create_session(now_ns), now_ns)
-            .await
-            .map_err(ExecutionError::from);
+        let session = self.execution.create_session(now_ns);
+        let planned = match &self.carried {
+            Some(carried) => StreamingScorer::for_request(&self.scorer, (&job, &carried.1), &columns, &session, now_ns).await,
+            None => StreamingScorer::for_table(&self.scorer, &job, &columns, &session, now_ns).await,
+        };
+        let planned = planned.map_err(ExecutionError::from);
         let streaming_scorer =
             planned.map_err(|failure| failure.errors.into_iter().next().map_or(failure.message, |error| error.message))?;
         let streaming_scorer =
             streaming_scorer.with_drift_counts(self.monitoring.as_ref().map(|(_, drift_counts)| Arc::clone(drift_counts)));
-        Ok(ScoringPlan::new(columns, training_format(&self.record), streaming_scorer, &[]))
+        Ok(ScoringPlan::new(columns, training_format(record), streaming_scorer, &[]))
     }
 }
 

@@ -146,12 +146,13 @@ async fn score(
     let reference = served.reference.as_str();
     let model_headers =
         [("sheaf-model", loaded_model.record.pinned_reference()), ("sheaf-model-sha256", loaded_model.record.sha256.clone())];
+    let age_header = loaded_model.record.carried.as_ref().map(|carried| [("sheaf-tables-as-of", carried.as_of.clone())]);
     let (rows, response) =
         score_request(&state, served, loaded_model, query, request).await.unwrap_or_else(|error| (0, error.into_response()));
     state.metrics.requests.with_labels([reference, response.status().as_str()]).inc();
     state.metrics.rows.with_labels([reference]).inc_by(rows as u64);
     state.metrics.request_duration.with_labels([reference]).observe(start.elapsed());
-    Ok((model_headers, response).into_response())
+    Ok((model_headers, age_header, response).into_response())
 }
 
 /// Reads, scores and answers one request. Returns the number of rows and the response.
@@ -176,7 +177,7 @@ async fn score_request(
     };
     // A query scans all candidates, however small its body is.
     let (is_small, max_bytes) =
-        (bytes.len() <= SMALL_BODY_BYTES && query.is_none() && !model.uses_python, state.options.max_body_bytes);
+        (bytes.len() <= SMALL_BODY_BYTES && query.is_none() && !model.may_block(), state.options.max_body_bytes);
     let permits = if model.uses_python { &served.python_permits } else { &state.admission.scoring_permits };
     let score_body = move || {
         let is_open_inference = head.uri.path().starts_with("/v2/");

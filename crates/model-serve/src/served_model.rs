@@ -121,13 +121,16 @@ impl ServedModel {
         let _: (Option<()>, ()) = tokio::join!(reload_loop, observation_loop);
     }
 
-    /// Loads the version that the reference now points to, if it changed, and returns the replaced version.
+    /// Loads the version that the reference now points to, if it or its carried tables changed, and returns the replaced one.
     async fn reload(&self, state: &ServerState) -> Result<Option<Arc<LoadedModel>>, ExecutionError> {
-        if state.registry.resolve_version(&self.reference).await? == self.current().record.version {
+        let current = self.current();
+        if state.registry.resolve_version(&self.reference).await? == current.record.version
+            && state.registry.find_carried(&current.record).await? == current.record.carried
+        {
             return Ok(None);
         }
         let model = load(&state.registry, &self.reference, &state.options).await?;
-        if self.current().differs_in_input_kind(&model) {
+        if current.differs_in_input_kind(&model) {
             let new_reference = model.record.pinned_reference();
             return Err(ExecutionError::internal(format!(
                 "only one of {new_reference} and the previous version takes prepared rows; update the callers and restart the server"

@@ -82,6 +82,10 @@ pub(super) async fn resolve(
     reference: &str,
 ) -> Result<ExistingModelJob, ExecutionError> {
     match sources.registry.resolve(reference).await {
+        Ok(record) if job.refresh && record.job.request_table().is_none() => {
+            let error = JobError::at("refresh", format!("{reference} carries no tables"));
+            Err(error.hint("train it with `publish: {request_table: NAME}`").into())
+        }
         Ok(record) => match check_prediction_details(job, &record) {
             None => {
                 let artifact = ModelArtifact::load(sources.documents, &record.artifact, &record.sha256).await?;

@@ -1,7 +1,9 @@
 //! Streaming scoring: scores Arrow batches one at a time and in order, without creating a dataset.
 
+mod carried;
 mod input_columns;
 mod lineage;
+mod request_query;
 mod whole_table;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -27,6 +29,8 @@ use sheaf_sql_planner::frontend::{self, QueryShape, SqlTable, bundles};
 use sheaf_sql_planner::rowwise::RowwiseQuery;
 use sheaf_table_spec::CsvOptions;
 
+pub use self::carried::CarriedRows;
+use self::carried::JoinedQuery;
 pub use self::input_columns::flatten_structs;
 use self::input_columns::{InputColumns, flat_schema, sql_type, unflattened_prepared_columns, unflattened_table_columns};
 pub use self::whole_table::WholeTable;
@@ -38,11 +42,18 @@ use crate::fitted::skew::SkewCounts;
 pub struct StreamingScorer {
     scorer: CompiledScorer,
     input: InputColumns,
-    /// The row-wise `prepare` query, if the input is raw table rows instead of prepared rows.
-    prepare: Option<RowwiseQuery>,
+    /// The `prepare` query, if the input is raw table rows instead of prepared rows.
+    prepare: Option<PrepareQuery>,
+    /// Whether that query has the time at which it was planned.
+    pub uses_now: bool,
     required_columns: Vec<String>,
     read_columns: Vec<String>,
     drift_counts: Option<Arc<Mutex<DriftCounts>>>,
+}
+
+enum PrepareQuery {
+    Rowwise(Box<RowwiseQuery>),
+    Joined(Box<JoinedQuery>),
 }
 
 impl StreamingScorer {
@@ -87,6 +98,7 @@ impl StreamingScorer {
             scorer: compiled,
             input,
             prepare: None,
+            uses_now: false,
             required_columns: scorer.model_inputs(),
             read_columns: inputs,
             drift_counts: None,
@@ -105,7 +117,7 @@ impl StreamingScorer {
         session: &SessionContext,
         now_ns: i64,
     ) -> Result<Self, FitError> {
-        let PlannedTable { table_schema, query, path } = plan_table(job, rows, session, now_ns).await?;
+        let PlannedTable { table_schema, query, path } = plan_table(job, None, rows, session, now_ns).await?;
         if query.shape == QueryShape::General {
             return Err(not_row_wise_error(job));
         }
@@ -139,7 +151,9 @@ impl StreamingScorer {
             parse_options: default_parse_options(),
             unflattened: unflattened_table_columns(job),
         };
-        Ok(Self { scorer: compiled, input, prepare: Some(prepare), required_columns, read_columns, drift_counts: None })
+        let prepare = Some(PrepareQuery::Rowwise(Box::new(prepare)));
+        let uses_now = query.uses_now || query.params.contains("now");
+        Ok(Self { scorer: compiled, input, prepare, uses_now, required_columns, read_columns, drift_counts: None })
     }
 
     /// Adds the scored rows to `drift_counts`.
@@ -182,7 +196,14 @@ impl StreamingScorer {
 
     fn score_rows(&self, rows: &RecordBatch, skew: Option<&mut SkewCounts>) -> Result<RecordBatch, FitError> {
         let input = self.input.read(rows)?;
-        let Some(prepare) = &self.prepare else { return self.score_prepared(&input, skew) };
+        let prepare = match &self.prepare {
+            None => return self.score_prepared(&input, skew),
+            Some(PrepareQuery::Rowwise(prepare)) => prepare,
+            Some(PrepareQuery::Joined(prepare)) => {
+                let (prepared, positions) = prepare.evaluate(&input)?;
+                return take_rows(&self.score_prepared(&prepared, skew)?, &positions);
+            }
+        };
         let prepared = prepare.evaluate(input.columns().to_vec(), input.num_rows()).map_err(|e| read_error(&e))?;
         let scored = self.score_prepared(&prepared.batch, skew)?;
         // The query dropped no rows, so the output is already aligned with the input.
@@ -230,8 +251,14 @@ struct PlannedTable {
     path: String,
 }
 
-/// Plans the job's query over its only table, whose columns are `rows`.
-async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: i64) -> Result<PlannedTable, FitError> {
+/// Plans the job's query over its only table that is not carried, whose columns are `rows`.
+async fn plan_table(
+    job: &Job,
+    carried: Option<&CarriedRows>,
+    rows: &Schema,
+    session: &SessionContext,
+    now_ns: i64,
+) -> Result<PlannedTable, FitError> {
     if job.forecast.is_some() {
         let hint = "pass the history as a table: `sheaf predict MODEL --table NAME=PATH --to DIR`, or in Python `model.predict(NAME=frame)`";
         return Err(JobError::at("forecast", "a forecast has future rows instead of one prediction per input row")
@@ -241,7 +268,9 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     // Time travel renames the table.
     let expanded = job.expand_sql()?;
     let job: &Job = &expanded;
-    let tables: Vec<_> = job.tables.iter().filter(|table| table.sql.is_none()).collect();
+    let mut sql_tables = carried.map_or_else(Vec::new, |carried| carried.0.clone());
+    let is_carried = |name: &String| sql_tables.iter().any(|table| table.name == *name);
+    let tables: Vec<_> = job.tables.iter().filter(|table| table.sql.is_none() && !is_carried(&table.name)).collect();
     let [table] = tables[..] else { return Err(not_row_wise_error(job)) };
     // A column of an unsupported type is null to the planner. It is an error only if the model depends on it.
     let field = |field: &Arc<Field>| {
@@ -250,7 +279,8 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     };
     let rows = flat_schema(rows, &unflattened_table_columns(job))?;
     let table_schema = Arc::new(Schema::new(rows.fields().iter().map(field).collect::<Vec<_>>()));
-    let sql_tables = [SqlTable { name: table.name.clone(), schema: Arc::clone(&table_schema), provider: None }];
+    let provider = carried.map(|_| request_query::create_request_table(Arc::clone(&table_schema)));
+    sql_tables.push(SqlTable { name: table.name.clone(), schema: Arc::clone(&table_schema), provider });
     let session = &frontend::with_python_functions(session, &job.functions)?;
     let source = session.copied_config().get_extension::<ModelSource>().unwrap_or_default();
     let session = &with_model_functions(session, &job.sql_models, &source)?;
@@ -258,8 +288,11 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     // Ignore the warnings, which apply only to JSON files.
     scoring::adapt(session, job.sql(), (&sql_tables, &[]), &mut job_query, now_ns).await;
     let JobQuery { path, sql: statement, views } = job_query;
-    let query =
-        frontend::plan(session, &sql_tables, &views, &statement, &job.params, now_ns, &path).await?.without_ordering(&path);
+    let query = match carried {
+        Some(_) => frontend::plan_without_bundles(session, &sql_tables, &views, &statement, &job.params, now_ns, &path).await?,
+        None => frontend::plan(session, &sql_tables, &views, &statement, &job.params, now_ns, &path).await?,
+    };
+    let query = query.without_ordering(&path);
     Ok(PlannedTable { table_schema, query, path })
 }
 

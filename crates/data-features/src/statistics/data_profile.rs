@@ -23,6 +23,7 @@ use sheaf_data_shards::query::QueryRows;
 use sheaf_data_shards::query::local::LocalQueryRunner;
 use sheaf_data_storage::error::DataError;
 use sheaf_job_spec::Job;
+use sheaf_job_spec::column_analysis::{ColumnKind, LEAKAGE_THRESHOLD, classify};
 use sheaf_learn::registry;
 use sheaf_learn_core::algorithm::AlgorithmProgress;
 use sheaf_learn_core::program::{DistributedProgram, ErasedPartial, ProgramSpec};
@@ -37,7 +38,7 @@ use sheaf_sql_spec::JobSql;
 use sheaf_table_spec::column_names::respell;
 
 use crate::encoding::prepared::PreparedShard;
-use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSource, RowIds};
+use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
 use crate::features::FeatureType;
 use crate::roles::target::{TargetKind, TargetSpec};
 use extra_pass::ExtraPass;
@@ -49,14 +50,13 @@ const SHARD_ROWS: usize = 65_536;
 const MAX_CLASSES: u64 = 50;
 /// Maximum number of categories tracked when measuring a column's association with the target.
 const MAX_CATEGORIES: u64 = 10_000;
-/// A column that explains at least this fraction of the target is reported as likely target leakage.
-const LEAKAGE_THRESHOLD: f64 = 0.98;
 /// A class with less than this fraction of the rows is reported as rare.
 const RARE_CLASS_FRACTION: f64 = 0.01;
 /// Fraction of missing values from which a column gets a warning.
 const MOSTLY_MISSING_FRACTION: f64 = 0.95;
-/// Fraction of distinct values from which a column is reported as an identifier.
-const IDENTIFIER_DISTINCT_FRACTION: f64 = 0.97;
+
+/// The prefix of the name of a column's missing indicator.
+const MISSING_PREFIX: &str = "\0missing ";
 
 /// For each row, the hash of its other columns and the hash of its target.
 type RowHashes = Vec<(u128, u64)>;
@@ -99,6 +99,26 @@ pub struct TargetAssociation {
     /// The p-value of the association.
     #[serde(rename = "p")]
     pub p_value: f64,
+    /// True if these figures are those of whether the column is missing, which explains more than its values do.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub through_missing: bool,
+}
+
+impl TargetAssociation {
+    /// Returns whether the column is probably computed from the target, or known only after it.
+    pub fn is_leak(&self) -> bool {
+        self.explained_fraction >= LEAKAGE_THRESHOLD
+    }
+
+    /// Returns the association in words.
+    pub fn describe(&self, target: &str) -> String {
+        let subject = if self.through_missing {
+            format!("whether `{}` is missing", self.column)
+        } else {
+            format!("`{}` alone", self.column)
+        };
+        format!("{subject} explains {} of `{target}`", format::percent(self.explained_fraction))
+    }
 }
 
 /// Profiles the prepared rows of a job.
@@ -336,7 +356,12 @@ impl DataProfiler<'_> {
             }
             _ => Some(EncodedOutput { name: name.clone(), source: OutputSource::Number(name.clone()) }),
         };
-        let outputs = typed_columns.iter().filter_map(to_output).collect();
+        let mut outputs: Vec<EncodedOutput> = typed_columns.iter().filter_map(to_output).collect();
+        // Whether a value is missing can reveal the target, too.
+        for column in report.columns.iter().filter(|column| column.name != target && (1..column.rows).contains(&column.missing)) {
+            let source = OutputSource::Flag { test: RowPredicate::Null(column.name.clone()), filter: None };
+            outputs.push(EncodedOutput { name: format!("{MISSING_PREFIX}{}", column.name), source });
+        }
         let spec = TargetSpec { column: target.to_owned(), data_type: *data_type, kind };
         // Row IDs derived from the target exclude the rows where it is missing.
         let row_ids = if profile.missing > 0 { RowIds::OfColumns(vec![target.to_owned()]) } else { RowIds::Omitted };
@@ -348,18 +373,18 @@ impl DataProfiler<'_> {
         let association = |(column, relation): (String, AssociationStatistics)| {
             let p = relation.test().p_value;
             TargetAssociation {
-                column,
+                through_missing: column.starts_with(MISSING_PREFIX),
+                column: column.trim_start_matches(MISSING_PREFIX).to_owned(),
                 explained_fraction: relation.explained_fraction(),
                 p_value: if p.is_finite() { p } else { 1.0 },
             }
         };
         report.target = associations.columns.into_iter().map(association).collect();
         report.target.sort_by(|a, b| b.explained_fraction.total_cmp(&a.explained_fraction).then_with(|| a.column.cmp(&b.column)));
-        for association in report.target.iter().filter(|association| association.explained_fraction >= LEAKAGE_THRESHOLD) {
-            let share = format::percent(association.explained_fraction);
-            report
-                .warnings
-                .push(format!("`{}` alone explains {share} of `{target}`: possible target leakage", association.column));
+        let mut listed = BTreeSet::new();
+        report.target.retain(|association| listed.insert(association.column.clone()));
+        for association in report.target.iter().filter(|association| association.is_leak()) {
+            report.warnings.push(format!("{}: possible target leakage", association.describe(target)));
         }
         Ok(())
     }
@@ -422,14 +447,13 @@ fn format_value(value: &ProfileValue) -> String {
 fn column_warnings(rows: u64, columns: &[ColumnProfile]) -> Vec<String> {
     let mut warnings = Vec::new();
     for column in columns.iter().filter(|_| rows > 1) {
-        let (name, non_missing) = (&column.name, column.rows - column.missing);
+        let name = &column.name;
         let missing_fraction = column.missing as f64 / rows as f64;
-        let could_be_id = matches!(column.data_type.as_str(), "utf8") || column.data_type.contains("int");
         if column.distinct <= 1 && column.missing == 0 {
             warnings.push(format!("`{name}` is constant"));
         } else if missing_fraction >= MOSTLY_MISSING_FRACTION {
             warnings.push(format!("`{name}` is missing in {} of the rows", format::percent(missing_fraction)));
-        } else if could_be_id && non_missing > 20 && column.distinct as f64 >= IDENTIFIER_DISTINCT_FRACTION * non_missing as f64 {
+        } else if classify(column) == ColumnKind::Identifier {
             warnings.push(format!("`{name}` is distinct in almost every row: it looks like an identifier, not a feature"));
         }
         if let Some(numbers) = column.numbers.as_ref().filter(|numbers| numbers.infinite > 0) {

@@ -85,7 +85,7 @@ async fn store_files(stores: &StoreRegistry, location: &str, mut process: Driver
 }
 
 /// Returns a new directory. Its name has the form of a hash, so that garbage collection finds it in a job's result.
-pub(super) fn choose_directory(parent: &str) -> String {
+pub fn choose_directory(parent: &str) -> String {
     join(parent, &hash_bytes(&ulid::Ulid::generate().to_bytes()))
 }
 

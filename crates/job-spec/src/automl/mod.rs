@@ -23,11 +23,9 @@ use sheaf_table_spec::duration::JobDuration;
 use sheaf_table_spec::feature_type::FeatureType;
 
 use self::preprocessing::ColumnGroups;
+use crate::column_analysis::MAX_INTEGER_CLASSES;
 use crate::features::schema::{FeatureColumn, FeatureSchema};
 use crate::{Job, SplitSpec, TrainSpec, TuneSpec};
-
-/// An integer target with more distinct values than this is a quantity.
-const MAX_INTEGER_CLASSES: u64 = 10;
 
 /// With fewer held-out rows in the minority class, the AUC is mostly noise, and undefined in a fold without any.
 const MIN_ROWS_FOR_AUC: f64 = 100.0;

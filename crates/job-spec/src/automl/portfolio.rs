@@ -62,8 +62,9 @@ pub(super) fn fill(
     let is_factorized = dense > 1 && dense * outputs as usize <= MAX_FACTORIZED_COLUMNS;
     let has_pairs = !columns.pair_steps.is_empty() && suits_category_pairs(job, outputs);
     let pair_steps = [columns.list_tree_steps(), columns.pair_steps.clone()].concat();
-    let pair_space = boosting_space.iter().map(|(name, bounds, values)| (*name, *bounds, json!([values[0]]))).collect();
-    let learners: [(_, _, _, _, Vec<SearchedParameter>); 8] = [
+    let mixes_text = dense > 0 && columns.has_text() && !needs_export(job) && job.evaluate.explain.is_none();
+    let single_space: Vec<_> = boosting_space.iter().map(|(name, bounds, values)| (*name, *bounds, json!([values[0]]))).collect();
+    let learners: [(_, _, _, _, Vec<SearchedParameter>); 9] = [
         (dense > 0, boosting, json!({}), columns.list_tree_steps(), Vec::new()),
         (dense > 0, boosting, boosting_params.clone(), columns.list_tree_steps(), boosting_space),
         (columns.has_text(), linear, json!({}), numeric_steps(true), linear_space(0.3)),
@@ -71,7 +72,8 @@ pub(super) fn fill(
         (dense > 0, extra_trees, forest_params.clone(), columns.list_tree_steps(), forest_space(1, 0.7)),
         (dense > 0, forest, forest_params, columns.list_tree_steps(), forest_space(3, 0.35)),
         (is_factorized, factorization, json!({"epochs": 60}), numeric_steps(false), factor_space),
-        (has_pairs, boosting, boosting_params, pair_steps, pair_space),
+        (has_pairs, boosting, boosting_params.clone(), pair_steps, single_space.clone()),
+        (mixes_text, boosting, boosting_params, columns.list_tree_steps_with_text(), single_space),
     ];
     let mut portfolio = Vec::new();
     for (_, family, params, steps, space) in learners.into_iter().filter(|learner| learner.0 && is_listed(learner.1)) {

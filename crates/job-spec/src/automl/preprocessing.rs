@@ -6,13 +6,12 @@ use sheaf_learn_statistics::profile::ColumnProfile;
 use sheaf_table_spec::feature_type::FeatureType;
 
 use super::category_pairs;
+use crate::column_analysis::{ColumnKind, MAX_CATEGORIES, MIN_VALUES, classify};
 use crate::features::schema::{FeatureColumnKind, FeatureSchema};
 
-/// A column with fewer values could be empty in a fold.
-const MIN_VALUES: u64 = 5;
 const MAX_ONE_HOT_CATEGORIES: u64 = 100;
-/// A string column with more distinct values is free text, as is one in which most values are unique.
-const MAX_CATEGORIES: u64 = 50_000;
+/// The number of terms of each text that trees get.
+const TREE_TERMS: u64 = 2000;
 
 /// The feature columns, grouped by the preprocessing that they need.
 #[derive(Default)]
@@ -47,7 +46,8 @@ impl ColumnGroups {
         let mut groups = Self::default();
         for column in schema.features() {
             let profile = profiles.get(column.name.as_str());
-            let (values, missing, distinct) = profile.map_or((u64::MAX, 0, 0), |p| (p.rows - p.missing, p.missing, p.distinct));
+            let (missing, distinct) = profile.map_or((0, 0), |p| (p.missing, p.distinct));
+            let kind = profile.map(|profile| classify(profile));
             // These names would be read as patterns.
             let name = if column.name == "-" { "(dash)".to_owned() } else { column.name.replace('*', "(star)") };
             if name != column.name {
@@ -60,7 +60,9 @@ impl ColumnGroups {
                     groups.encoded += 1;
                     continue;
                 }
-                (_, ty) if matches!(ty, None | Some(FeatureType::TextList)) || values < MIN_VALUES => &mut groups.unused,
+                (_, ty) if matches!(ty, None | Some(FeatureType::TextList)) || kind == Some(ColumnKind::Empty) => {
+                    &mut groups.unused
+                }
                 (_, Some(ty @ (FeatureType::Date | FeatureType::Timestamp))) => {
                     let parts = ["year", "month", "day", "day_of_week"].into_iter();
                     let parts: Vec<&str> =
@@ -70,7 +72,7 @@ impl ColumnGroups {
                     groups.common_steps.extend(format_step(if parts.is_empty() { "drop: @" } else { &step }, &[&vec![name]]));
                     continue;
                 }
-                (_, Some(FeatureType::Text)) if distinct > (values / 2).clamp(20, MAX_CATEGORIES) => {
+                (_, Some(FeatureType::Text)) if matches!(kind, Some(ColumnKind::FreeText | ColumnKind::Identifier)) => {
                     if profile.is_some_and(|profile| profile.lacks_words) { &mut groups.symbols } else { &mut groups.texts }
                 }
                 (_, ty) if column.categorical || ty == Some(FeatureType::Text) => match distinct {
@@ -113,6 +115,15 @@ impl ColumnGroups {
             .cloned()
             .chain(format_step("drop: @", &[&self.unused, &self.texts, &self.symbols, &self.sparse]))
             .collect()
+    }
+
+    /// Returns the steps for trees that also read the texts.
+    pub fn list_tree_steps_with_text(&self) -> Vec<String> {
+        let steps = [
+            format_step("drop: @", &[&self.unused, &self.symbols]),
+            format_step(&format!("tf_idf: {{columns: @, max_terms: {TREE_TERMS}}}"), &[&self.texts]),
+        ];
+        self.common_steps.iter().cloned().chain(steps.into_iter().flatten()).collect()
     }
 
     /// Returns the steps for a learner that needs complete numbers.

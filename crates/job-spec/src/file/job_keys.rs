@@ -31,6 +31,7 @@ pub const JOB: MapGrammar = MapGrammar {
         "evaluate",
         "monitor",
         "publish",
+        "refresh",
         "predict",
         "write",
         "pool",

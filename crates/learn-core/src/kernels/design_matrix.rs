@@ -121,6 +121,21 @@ impl<'a> DesignMatrix<'a> {
         }
     }
 
+    /// Like [`Self::for_each_entry`], and then visits the other columns: a number in single precision, and a category as 1.
+    pub fn for_each_value(&self, row: usize, mut visit: impl FnMut(usize, f64)) {
+        self.for_each_entry(row, &mut visit);
+        for &(first_feature, column) in &self.columns {
+            match column {
+                DesignColumn::F32(values) => visit(first_feature, f64::from(values[row].clamp(f32::MIN, f32::MAX))),
+                DesignColumn::F64(values) => visit(first_feature, f64::from((values[row] as f32).clamp(f32::MIN, f32::MAX))),
+                DesignColumn::Code { codes, width } if (codes[row] as usize) < width => {
+                    visit(first_feature + codes[row] as usize, 1.0)
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// Returns a view of a subrange of the rows.
     pub fn slice(&self, rows: Range<usize>) -> DesignMatrix<'a> {
         let columns = self.columns.iter().map(|(first_feature, column)| (*first_feature, slice_column(column, &rows))).collect();

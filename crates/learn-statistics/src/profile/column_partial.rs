@@ -210,10 +210,14 @@ pub(super) fn build_column_profile(
         ColumnProfilePartial::Strings { rows, nulls, values } => {
             let counts = ValueCounts::select(values, rows - nulls);
             let histogram = edges.map(|edges| ColumnDistribution::from_strings(&counts.runs, edges));
+            // In a script without spaces, a character is about a word.
+            let starts_word = |byte: &&u8| matches!(**byte, b' ' | 0xe0..=0xe9);
+            let words: usize = counts.runs.iter().map(|(text, _)| 1 + text.trim_ascii().iter().filter(starts_word).count()).sum();
             let lacks_words = !counts.runs.is_empty() && !counts.runs.iter().any(|(text, _)| contains_word(text));
             ColumnProfile {
                 histogram,
                 lacks_words,
+                mean_words: (!counts.runs.is_empty()).then(|| words as f64 / counts.runs.len() as f64),
                 ..counts.profile(name, [rows, nulls], max_top, |text| ProfileValue::Text(VocabularyValue(text)), None)
             }
         }
@@ -283,6 +287,7 @@ impl<V: DistinctKey> ValueCounts<V> {
             sampled,
             top,
             lacks_words: false,
+            mean_words: None,
             numbers,
             histogram: None,
         }

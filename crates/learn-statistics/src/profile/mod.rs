@@ -82,6 +82,9 @@ pub struct ColumnProfile {
     /// True if the column has strings, but no sampled one has a letter or digit. Only the prefix of a long string counts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_words: bool,
+    /// The mean number of words in the distinct sampled strings. Only the prefix of a long string counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mean_words: Option<f64>,
     /// Additional statistics of numeric columns. Booleans count as 0 and 1, dates as days, and timestamps as
     /// nanoseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -142,6 +142,7 @@ pub fn profile_from_counts<V>(
         sampled,
         top,
         lacks_words: false,
+        mean_words: None,
         numbers: None,
         histogram: None,
     }

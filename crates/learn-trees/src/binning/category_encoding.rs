@@ -38,15 +38,18 @@ pub struct CrossFittedBins {
 }
 
 impl CrossFittedBins {
-    /// Bins the first `out.len()` rows of a feature. Validation rows use all folds, as the model does. The category of a
-    /// key feature counts as unseen in half of the folds.
-    pub(crate) fn bin_rows(&self, training_folds: &[usize], is_key: bool, codes: &[u32], out: &mut [u8]) {
+    /// Bins the first `out.len()` rows of a feature. Validation rows use all folds, as the model does.
+    pub(crate) fn bin_rows(&self, training_folds: &[usize], codes: &[u32], out: &mut [u8]) {
         let missing = self.bins.len() / (FOLDS + 1) - 1;
         let folds = training_folds.iter().copied().chain(std::iter::repeat(FOLDS));
         for ((bin, code), fold) in out.iter_mut().zip(codes).zip(folds) {
-            let category = if is_key && fold < FOLDS / 2 { missing } else { missing.min(*code as usize) };
-            *bin = self.bins[category * (FOLDS + 1) + fold];
+            *bin = self.bins[missing.min(*code as usize) * (FOLDS + 1) + fold];
         }
+    }
+
+    /// Returns the bin of an unseen category.
+    pub(crate) fn unseen_bin(&self) -> u8 {
+        self.bins[self.bins.len() - 1]
     }
 
     /// Returns the encoding that the model stores.

@@ -3,9 +3,11 @@
 //! If a shard has row IDs, they identify the job's groups or periods, and determine the folds. Otherwise the folds are
 //! random, except that the copies of a row stay together.
 //!
+//! The rows to score may have new categories, so some training rows get the bins of an unseen one. The trees then also learn to
+//! predict from the other features.
+//!
 //! A feature may determine all others, as a product determines its attributes. Each of its categories is then one row with
-//! its copies, and the rows to score may have either known categories or new ones. Its folds are random, and half of the
-//! rows get the statistics of an unseen category, so that the trees learn both cases.
+//! its copies. Its folds are random, and it is hidden in half of the rows.
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn_core::kernels::random::generate_bits;
@@ -18,6 +20,8 @@ use super::splitmix::splitmix64;
 pub const FOLDS: usize = 8;
 /// A feature with more categories than this always gets statistics.
 pub(crate) const MANY_CATEGORIES: usize = 64;
+/// A feature with statistics is hidden in one of this many rows.
+const HIDING_INTERVAL: u64 = 16;
 /// Rows with equal features are copies if their targets differ at most this often, relative to those of other rows.
 const MAX_RELATIVE_CONFLICTS: f64 = 0.25;
 /// A feature determines the others if its categories have fewer distinct rows than this on average.
@@ -46,6 +50,14 @@ impl<'a> ShardFolds<'a> {
         let rows = shard.range(DataSplit::Train).len();
         let row_hashes = rule.joins_copies.then(|| shard.columns.iter().fold(vec![rule.seed; rows], add_to_hashes));
         Self { rule, shard, row_hashes }
+    }
+
+    /// Returns the training rows in which the category of a feature counts as unseen.
+    pub fn list_hidden_rows(&self, feature: usize) -> impl Iterator<Item = usize> {
+        let interval = if self.rule.key_feature == Some(feature) { 2 } else { HIDING_INTERVAL };
+        let stream = RandomStream::new(self.rule.seed, "hidden categories", u64::from(self.shard.index), feature as u64);
+        let bits = generate_bits(stream, self.shard.range(DataSplit::Train).len() as u32).into_iter().enumerate();
+        bits.filter(move |(_, bits)| u64::from(*bits) % interval == 0).map(|(row, _)| row)
     }
 
     /// Returns the fold of each row. Random folds differ between features.

@@ -89,14 +89,20 @@ impl BinnedShard {
             let Some(column) = shard.columns.get(source) else {
                 return Err(LearnError::Data(format!("shard {} has only {} columns", shard.index, shard.columns.len())));
             };
-            if let (Some(encoding), EncodedColumn::Code(codes)) = (bins.encodings.get(&(j as u32)), column) {
-                encoding.bin_rows(&folds.assign(source), bins.fold_rule.key_feature == Some(source), codes, out);
-                continue;
+            let unseen_bin = if let (Some(encoding), EncodedColumn::Code(codes)) = (bins.encodings.get(&(j as u32)), column) {
+                encoding.bin_rows(&folds.assign(source), codes, out);
+                encoding.unseen_bin()
+            } else {
+                bin_column(simd_level, feature, column, out).map_err(|problem| {
+                    let name = schema.features.get(source).map_or("", |f| f.name.as_str());
+                    LearnError::Data(format!("column `{name}` of shard {}: {problem}", shard.index))
+                })?;
+                feature.missing_bin()
+            };
+            // The first bin column of a feature with statistics has an encoding.
+            if bins.encodings.contains_key(&(source as u32)) {
+                folds.list_hidden_rows(source).for_each(|row| out[row] = unseen_bin);
             }
-            bin_column(simd_level, feature, column, out).map_err(|problem| {
-                let name = schema.features.get(source).map_or("", |f| f.name.as_str());
-                LearnError::Data(format!("column `{name}` of shard {}: {problem}", shard.index))
-            })?;
         }
         Ok(Self::from_columns(rows, features, columns))
     }

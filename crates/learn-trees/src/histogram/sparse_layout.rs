@@ -39,7 +39,7 @@ impl SparseBins {
     pub fn new(matrix: &DesignMatrix<'_>, bins: &BinMappers, columns: &SparseColumns) -> Self {
         let mut entries = Vec::new();
         for row in 0..matrix.rows {
-            matrix.for_each_entry(row, |feature, value| {
+            matrix.for_each_value(row, |feature, value| {
                 let Ok(column) = columns.feature_indices.binary_search(&(feature as u32)) else { return };
                 let bin = find_bin(&bins.features[column], value);
                 if bin != find_bin(&bins.features[column], 0.0) {

@@ -68,7 +68,7 @@ impl SparseScorer {
         for first_row in (0..matrix.rows).step_by(LANES) {
             let lanes = LANES.min(matrix.rows - first_row);
             (0..lanes).for_each(|lane| {
-                matrix.for_each_entry(first_row + lane, |feature, value| {
+                matrix.for_each_value(first_row + lane, |feature, value| {
                     if let Ok(column) = self.used_features.binary_search(&(feature as u32)) {
                         block[column][lane] = value as f32;
                         filled_columns.push(column);

@@ -327,7 +327,7 @@ impl DistributedAlgorithm for TreeBoosting {
         let factor = if self.settings.forest { 1.0 / rounds.max(1) as f64 } else { 1.0 };
         let model = TreeModel::new(self.objective, &init.bins, &init.base, &state.trees[..rounds * outputs], factor)?;
         let model =
-            self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref(), self.schema.count_inputs());
+            self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref(), self.schema.count_tree_inputs());
         let iterations = (model.trees.len() / outputs) as u32;
         let warnings = [self.warnings(&state, rounds), self.describe_data_problems(&state)].concat();
         let model = TaggedModel(TreeModel { is_packed: true, ..model });

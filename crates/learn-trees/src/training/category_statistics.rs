@@ -68,7 +68,7 @@ impl TreeBoosting {
     /// remaining categories get the statistics of an unseen one.
     pub(crate) fn list_encoded_features(&self, stats: &TreeDatasetStatistics) -> Vec<(usize, usize)> {
         let mut encoded = Vec::new();
-        if !self.settings.category_statistics {
+        if !self.settings.category_statistics || self.schema.is_sparse() {
             return encoded;
         }
         let mut budget = MAX_SUMS;

@@ -35,7 +35,7 @@ impl TreeBoosting {
 
     /// Returns the columns that the next sampling step covers. A sample only counts its zeros, so indicators need few steps.
     pub(crate) fn next_columns(&self, state: &BoostingState) -> Vec<u32> {
-        let Some(stats) = &state.statistics else { return Vec::new() };
+        let Some(stats) = state.statistics.as_ref().filter(|_| !self.schema.is_sparse()) else { return Vec::new() };
         let mut values = 0u64;
         let fits = |column: &u32| {
             values += stats.max_nonzeros.get(*column as usize).copied().unwrap_or(stats.rows);

@@ -80,7 +80,8 @@ impl TreeBoosting {
     fn scales(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Vec<GradientScale> {
         let weights = state.statistics.as_ref().map(|stats| stats.class_weights()).unwrap_or_default();
         let penalties = self.compute_class_penalties(state);
-        let noise_penalty = self.settings.noise_penalty * (self.schema.count_inputs() as f64 / FULL_PENALTY_FEATURES).min(1.0);
+        let noise_penalty =
+            self.settings.noise_penalty * (self.schema.count_tree_inputs() as f64 / FULL_PENALTY_FEATURES).min(1.0);
         let rows = state.statistics.as_ref().map_or(1, |stats| stats.rows) as f64;
         let inflation = state.statistics.as_ref().map_or(1.0, |stats| stats.compute_weight_inflation());
         let accepts_light_rows = self.accepts_light_rows(state);

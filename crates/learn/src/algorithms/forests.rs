@@ -188,7 +188,7 @@ pub(super) fn from_params(
     settings.regularization.cat_l2 = 0.0;
     // For classification, an ensemble considers sqrt(n) of the n features at each split by default.
     if params.get("colsample_bynode").is_none() && task != PredictionTask::Regression && kind != ForestKind::Single {
-        let feature_count = schema.count_inputs().max(1) as f64;
+        let feature_count = schema.count_tree_inputs().max(1) as f64;
         settings.colsample_bynode = feature_count.sqrt() / feature_count;
     }
     let (classes, columns) = (schema.classes.len(), schema.features.len());

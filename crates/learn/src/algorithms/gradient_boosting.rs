@@ -238,7 +238,6 @@ pub fn metric_to_validation_loss(algorithm: &str, params: &BTreeMap<String, Valu
 
 /// Checks that trees with these parameters can read the sparse features of the schema, if it has any.
 pub(super) fn check_sparse_features(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<(), LearnError> {
-    schema.check_all_sparse_or_all_dense("trees")?;
     let is_set = |name: &&str| params.get(name).is_some_and(|value| !value.is_null());
     match ["monotone", "interactions"].into_iter().find(is_set) {
         Some(name) if schema.is_sparse() => {

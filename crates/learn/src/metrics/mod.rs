@@ -30,6 +30,7 @@ mod losses;
 pub mod model_assessment;
 mod multiclass;
 mod outcome;
+pub mod overlap;
 mod own_metrics;
 mod perplexity;
 mod prediction_intervals;

@@ -229,6 +229,7 @@ impl ImportedModel {
         let ModelArtifact { pipeline, model, .. } = &self.artifact;
         let (intercept, coefficients) = model.kind().raw_coefficients(&pipeline.schema).unzip();
         Ok(ModelRecord {
+            carried: None,
             name: None,
             version: None,
             sha256: self.artifact.sha256()?,

@@ -118,6 +118,27 @@ result_structs! {
         pub adaptive: bool,
     }
 
+    /// The held-out rows of one split, divided by whether a training row has the same values. The counts may be those of a sample.
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    pub struct SeenRows {
+        /// The feature that identifies an entity, or null for all features together.
+        pub entity: Option<String>,
+        /// The held-out split.
+        pub split: String,
+        /// The name of the loss: `rmse` or `log_loss`.
+        pub metric: String,
+        /// The number of rows whose values occur in training.
+        pub seen_rows: u64,
+        /// Their loss.
+        pub seen: Option<f64>,
+        /// The number of the other rows.
+        pub unseen_rows: u64,
+        /// Their loss.
+        pub unseen: Option<f64>,
+        /// The loss of the seen rows if their category is replaced by an unknown one.
+        pub hidden: Option<f64>,
+    }
+
     /// Permutation importance and partial dependence on one data split.
     #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
     pub struct ModelExplanation {

@@ -33,6 +33,11 @@ pub(super) fn specialize_view<'a>(sql: &'a SqlQuery, scope: &QueryScope) -> Resu
             respell(name, schema.fields().iter().map(|field| field.name().as_str()), SECTION)?;
         }
     }
+    if let Some(schema) = find_schema(&spec.rows.name).filter(|_| !scope.has_exact_names) {
+        for name in spec.sources.iter_mut().flat_map(|source| &mut source.row_keys) {
+            respell(name, schema.fields().iter().map(|field| field.name().as_str()), SECTION)?;
+        }
+    }
     let specialized_view = spec.to_sql(&|table, column| {
         let schema = find_schema(table)?;
         let column = match_column(column, schema.fields().iter().map(|field| field.name().as_str()), "").ok()??;

@@ -170,7 +170,7 @@ pub async fn plan(
 }
 
 /// Plans a query like [`plan_ad_hoc_query`], but without bundles, for callers that need each column separately.
-pub(crate) async fn plan_without_bundles(
+pub async fn plan_without_bundles(
     session: &SessionContext,
     tables: &[SqlTable],
     views: &[SqlView],

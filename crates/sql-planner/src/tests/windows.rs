@@ -214,7 +214,7 @@ fn list_aggregates(aggregates: &[(&str, &str)], windows: &[&str]) -> Vec<EventFe
 async fn plan_history(keys: &[&str], features: &[EventFeature]) -> Arc<dyn ExecutionPlan> {
     let entity_keys: Vec<String> = keys.iter().map(|key| (*key).to_owned()).collect();
     let table = |name: &str| TimedTable { name: name.to_owned(), time: "t".to_owned(), entity_keys: entity_keys.clone() };
-    let source = EventSource { table: table("e"), filter: None, features: features.to_vec() };
+    let source = EventSource { table: table("e"), row_keys: Vec::new(), alias: None, filter: None, features: features.to_vec() };
     let view = HistorySpec { rows: table("r"), time_zone: None, sources: vec![source] }.to_view().unwrap();
     let sql = view.sql.as_deref().unwrap();
     let all = random_rows(1_500);

@@ -130,7 +130,7 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
     }
     for source in &spec.sources {
         let (events, name) = (ColumnReader { table: &source.table, types }, &source.table.name);
-        for (column, rows_column) in source.table.entity_keys.iter().zip(&spec.rows.entity_keys) {
+        for (column, rows_column) in source.table.entity_keys.iter().zip(source.matched_keys(&spec.rows)) {
             if let (Some(event_type), Some(row_type)) = (events.type_of(column), rows.type_of(rows_column))
                 && event_type.is_string() != row_type.is_string()
             {

@@ -25,6 +25,9 @@ pub const SECTION: &str = "point_in_time";
 /// paths of errors use it, so that older clients can locate them.
 pub const NAME: &str = "history";
 
+/// The helper column of the view that is true for rows and false for events.
+pub const IS_ROW: &str = "__history_is_row";
+
 /// The contents of a `point_in_time` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistorySpec {
@@ -54,6 +57,12 @@ pub struct TimedTable {
 pub struct EventSource {
     /// The table.
     pub table: TimedTable,
+    /// The columns of the rows that the table's keys match, unless they are those of the section.
+    #[serde(rename = "for", default, skip_serializing_if = "Vec::is_empty")]
+    pub row_keys: Vec<String>,
+    /// The name of the table in the filter and in the names of the features, if the events are read from a copy of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alias: Option<String>,
     /// A SQL predicate that selects the events.
     pub filter: Option<String>,
     /// The features, in the order of their columns.
@@ -115,6 +124,16 @@ impl LookbackWindow {
     }
 }
 
+impl EventSource {
+    fn label(&self) -> &str {
+        self.alias.as_ref().unwrap_or(&self.table.name)
+    }
+
+    fn matched_keys<'a>(&'a self, rows: &'a TimedTable) -> &'a [String] {
+        if self.row_keys.is_empty() { &rows.entity_keys } else { &self.row_keys }
+    }
+}
+
 impl EventFeature {
     fn column_name(&self, table: &str) -> String {
         match self {
@@ -154,7 +173,7 @@ impl HistorySpec {
     pub fn to_view(&self) -> Result<TableSpec, JobError> {
         let spec = serde_json::to_string(self).map_err(|e| JobError::at(NAME, e.to_string()))?;
         let generic_sql = self.to_sql(&|_, _| None)?.sql;
-        let names = self.sources.iter().flat_map(|source| source.features.iter().map(|f| f.column_name(&source.table.name)));
+        let names = self.sources.iter().flat_map(|source| source.features.iter().map(|f| f.column_name(source.label())));
         Ok(TableSpec { generated_columns: names.collect(), ..TableSpec::view(NAME, join_history(&spec, &generic_sql)) })
     }
 

@@ -13,20 +13,38 @@ use sheaf_table_spec::time_zone::TimeZoneSpec;
 
 use super::calendar::WeeklyOffsets;
 use super::columns::ColumnReader;
-use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, LookbackWindow, NAME};
+use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, IS_ROW, LookbackWindow, NAME, TimedTable};
 use crate::stored_form::split_marker;
 
 /// Helper column that orders the timeline by timestamp.
 const TIME: &str = "__history_time";
 /// Helper column that orders the timeline by calendar day.
 const DAY: &str = "__history_day";
-/// Helper column that is true for rows and false for events.
-const IS_ROW: &str = "__history_is_row";
 /// Prefix of the numbered helper columns that hold the arguments of window functions.
 const ARGUMENT_PREFIX: &str = "__history_";
 
-/// Generates the view's SQL.
+/// Generates the view's SQL. Each kind of entity has its own timeline, whose rows are the result of the previous one.
 pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result<String, JobError> {
+    let mut sql = None;
+    let mut remaining = spec.sources.clone();
+    loop {
+        let keys = remaining.first().map_or(&spec.rows.entity_keys[..], |source| source.matched_keys(&spec.rows)).to_vec();
+        let sources = remaining.extract_if(.., |source| source.matched_keys(&spec.rows) == keys).collect();
+        let part = HistorySpec {
+            rows: TimedTable { entity_keys: keys, ..spec.rows.clone() },
+            sources,
+            time_zone: spec.time_zone.clone(),
+        };
+        let rows = sql.map_or_else(|| quote_identifier(&spec.rows.name), |earlier| format!("({earlier})"));
+        let timeline = generate_timeline(&part, &rows, types)?;
+        if remaining.is_empty() {
+            return Ok(timeline);
+        }
+        sql = Some(timeline);
+    }
+}
+
+fn generate_timeline(spec: &HistorySpec, rows_sql: &str, types: ColumnTypes<'_>) -> Result<String, JobError> {
     let zone_name = spec.time_zone.as_deref().unwrap_or("UTC");
     let zone = TimeZoneSpec::parse(zone_name).ok_or_else(|| JobError::at(NAME, format!("unknown time zone `{zone_name}`")))?;
     let mut timeline = Timeline {
@@ -60,12 +78,11 @@ pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result
   SELECT * EXCLUDE ({}),
     {}
   FROM (
-    SELECT *, {ordering_columns}, true AS {IS_ROW} FROM {}{branches}
+    SELECT *, {ordering_columns}, true AS {IS_ROW} FROM {rows_sql}{branches}
   )
 ) WHERE {IS_ROW}",
         helper_columns.join(", "),
         features.join(",\n    "),
-        quote_identifier(&spec.rows.name),
     ))
 }
 
@@ -122,10 +139,11 @@ impl Timeline<'_> {
                 expressions.push(expression);
             }
             let value = self.feature_sql(feature, &argument, axis);
-            self.features.push(format!("{value} AS {}", quote_identifier(&feature.column_name(&source.table.name))));
+            self.features.push(format!("{value} AS {}", quote_identifier(&feature.column_name(source.label()))));
         }
         let (columns, table, predicates) = (columns.join(", "), quote_identifier(&source.table.name), predicates.join(" AND "));
-        self.branches.push_str(&format!("\n    UNION ALL BY NAME\n    SELECT {columns} FROM {table} WHERE {predicates}"));
+        let alias = source.alias.as_ref().map(|alias| format!(" AS {}", quote_identifier(alias))).unwrap_or_default();
+        self.branches.push_str(&format!("\n    UNION ALL BY NAME\n    SELECT {columns} FROM {table}{alias} WHERE {predicates}"));
         Ok(())
     }
 

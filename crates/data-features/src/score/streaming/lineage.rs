@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt64Array};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt64Array};
 use arrow::compute::{concat_batches, take};
 use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
 use datafusion::common::tree_node::Transformed;
@@ -56,27 +56,53 @@ pub(super) fn run_traced<'a>(
             }
             other => Ok(Transformed::no(other)),
         })?;
-        let mut tracer = RowTracer { input: &bundled_input, name_count: 0 };
-        let plan = plan.data.transform_up(|node| tracer.rewrite(node).map(Transformed::yes))?.data;
+        let plan = add_row_numbers(plan.data, &|node, row_number| match node {
+            LogicalPlan::TableScan(scan) if !is_work_table(scan) => {
+                scan_batch(scan, number_rows(&bundled_input, row_number)?).map(Some)
+            }
+            _ => Ok(None),
+        })?;
         let physical_plan = rules::substitute_operators(session.state().create_physical_plan(&plan).await?)?;
         let schema = physical_plan.schema();
-        let output = concat_batches(&schema, &collect(physical_plan, session.task_ctx()).await?)?;
-        let (row_number_columns, query_columns): (Vec<usize>, Vec<usize>) =
-            (0..schema.fields().len()).partition(|index| schema.field(*index).name().starts_with(ROW_NUMBER_PREFIX));
-        let rows = bundles::expand_rows(&output.project(&query_columns)?)?;
-        let candidates = row_number_columns.into_iter().filter_map(|index| output.column(index).as_primitive_opt::<UInt64Type>());
-        let positions = match choose_origin(candidates, input, &rows) {
-            Some(origin) => Some(invert(origin, input.num_rows())),
-            // An empty result is unambiguous: every input row was dropped.
-            None => (rows.num_rows() == 0).then(|| UInt64Array::new_null(input.num_rows())),
-        };
-        Ok(TracedRows { rows, positions })
+        match_rows(input, &concat_batches(&schema, &collect(physical_plan, session.task_ctx()).await?)?)
     })
+}
+
+/// A function that returns the scan which replaces a node that reads the input. The scan adds a column of this name.
+type ScanNumberer<'a> = &'a (dyn Fn(&LogicalPlan, &str) -> Result<Option<LogicalPlan>> + Sync);
+
+/// Makes a plan return the row numbers of its scans of the input.
+pub(super) fn add_row_numbers(plan: LogicalPlan, number_scan: ScanNumberer<'_>) -> Result<LogicalPlan> {
+    let mut tracer = RowTracer { number_scan, name_count: 0 };
+    Ok(plan.transform_up(|node| tracer.rewrite(node).map(Transformed::yes))?.data)
+}
+
+/// Adds a last column with the number of each row.
+pub(super) fn number_rows(rows: &RecordBatch, name: &str) -> Result<RecordBatch> {
+    let mut fields = rows.schema_ref().fields().to_vec();
+    fields.push(Arc::new(Field::new(name, DataType::UInt64, true)));
+    let mut columns = rows.columns().to_vec();
+    columns.push(Arc::new(UInt64Array::from_iter_values(0..rows.num_rows() as u64)));
+    Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?)
+}
+
+/// Separates the result of a plan with row numbers into the query's rows and their origin.
+pub(super) fn match_rows(input: &RecordBatch, output: &RecordBatch) -> Result<TracedRows> {
+    let (row_number_columns, query_columns): (Vec<usize>, Vec<usize>) =
+        (0..output.num_columns()).partition(|index| output.schema_ref().field(*index).name().starts_with(ROW_NUMBER_PREFIX));
+    let rows = bundles::expand_rows(&output.project(&query_columns)?)?;
+    let candidates = row_number_columns.into_iter().filter_map(|index| output.column(index).as_primitive_opt::<UInt64Type>());
+    let positions = match choose_origin(candidates, input, &rows) {
+        Some(origin) => Some(invert(origin, input.num_rows())),
+        // An empty result is unambiguous: every input row was dropped.
+        None => (rows.num_rows() == 0).then(|| UInt64Array::new_null(input.num_rows())),
+    };
+    Ok(TracedRows { rows, positions })
 }
 
 /// Adds row number columns to the nodes of a plan, from the leaves up.
 struct RowTracer<'a> {
-    input: &'a RecordBatch,
+    number_scan: ScanNumberer<'a>,
     /// Number of row number columns that have been named so far.
     name_count: usize,
 }
@@ -90,14 +116,7 @@ impl RowTracer<'_> {
     /// Rewrites one node so that it produces or passes on the row number columns.
     fn rewrite(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
         match node {
-            LogicalPlan::TableScan(scan) if !is_work_table(&scan) => {
-                let mut fields = self.input.schema_ref().fields().to_vec();
-                fields.push(Arc::new(Field::new(self.next_name(), DataType::UInt64, true)));
-                let mut columns = self.input.columns().to_vec();
-                columns.push(Arc::new(UInt64Array::from_iter_values(0..self.input.num_rows() as u64)));
-                let options = RecordBatchOptions::new().with_row_count(Some(self.input.num_rows()));
-                scan_batch(&scan, RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?)
-            }
+            LogicalPlan::TableScan(_) => Ok((self.number_scan)(&node, &self.next_name())?.unwrap_or(node)),
             LogicalPlan::Projection(Projection { mut expr, input, .. }) => {
                 expr.extend(split_columns(&input).0);
                 project(expr, input)

@@ -26,7 +26,7 @@ pub struct WholeTable {
 impl WholeTable {
     /// Returns whether a job reads one table with a query that cannot be evaluated one row at a time.
     pub async fn is_needed(job: &Job, rows: &Schema, session: &SessionContext, now_ns: i64) -> bool {
-        plan_table(job, rows, session, now_ns).await.is_ok_and(|planned| planned.query.shape == QueryShape::General)
+        plan_table(job, None, rows, session, now_ns).await.is_ok_and(|planned| planned.query.shape == QueryShape::General)
     }
 
     /// Runs the query of a job over all rows of its one table.
@@ -41,7 +41,7 @@ impl WholeTable {
         let is_readable = |index: &usize| sql_type(rows.schema_ref().field(*index), None).is_some();
         let readable_columns: Vec<usize> = (0..rows.num_columns()).filter(is_readable).collect();
         let rows = rows.project(&readable_columns).map_err(|e| read_error(&e.into()))?;
-        let PlannedTable { table_schema, query, path } = plan_table(job, rows.schema_ref(), session, now_ns).await?;
+        let PlannedTable { table_schema, query, path } = plan_table(job, None, rows.schema_ref(), session, now_ns).await?;
         let input = InputColumns {
             positions: (0..rows.num_columns()).collect(),
             schema: table_schema,

@@ -127,7 +127,10 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, job: &Job) {
         reader
             .error_at(key_path, format!("`{key_path}` cannot be used with `model`, because an existing model cannot be changed"))
             .set_hint("set it in the job that trains the model");
-    } else if job.evaluate.needs_holdout() && job.folds().is_none() && !job.split.as_ref().is_some_and(SplitSpec::has_validation)
+    } else if job.evaluate.needs_holdout()
+        && job.folds().is_none()
+        && !job.split.as_ref().is_some_and(SplitSpec::has_validation)
+        && !(key_path == INTERVALS_PATH && job.allows_inner_holdout())
     {
         let message = format!("`{key_path}` requires validation rows or cross-validation folds, but the job has neither");
         reader.error_at(key_path, message).set_hint("add `validation: 0.1` or `folds: 5` to `split`");

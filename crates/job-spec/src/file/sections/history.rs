@@ -18,6 +18,8 @@ use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 const ROWS: &str = "rows";
 /// The key that lists the columns that identify an entity, such as a customer.
 const BY: &str = "by";
+/// The key of an event table that lists the columns of the rows which its own keys match.
+const FOR: &str = "for";
 /// The key that lists the lookback windows.
 const WINDOWS: &str = "windows";
 /// The key that names the time zone of days and weeks.
@@ -58,7 +60,7 @@ const FUNCTIONS: &[EventFunction] = &[
 
 const EVENTS: MapGrammar = MapGrammar {
     description: "an event table of point-in-time features",
-    keys: &["count", "distinct", "sum", "mean", "min", "max", "last", "since", "lag", "where", BY, WINDOWS],
+    keys: &["count", "distinct", "sum", "mean", "min", "max", "last", "since", "lag", "where", BY, FOR, WINDOWS],
     hidden: &[],
     reserved: &[],
     migration_hints: &[
@@ -216,21 +218,28 @@ fn read_event_source(
     let key_path = join(defaults.section, &entry.key);
     let (table, time) = find_timed_table(reader, entry.span, &key_path, &entry.key, tables)?;
     let fields = reader.fields(&entry.value, &key_path, &EVENTS)?;
+    let row_keys = match fields.get(FOR) {
+        Some(node) => reader.names(node, &fields.path_of(FOR))?,
+        None => Vec::new(),
+    };
+    let (matched_keys, their_path) = match row_keys.is_empty() {
+        true => (&defaults.entity_columns, join(defaults.section, BY)),
+        false => (&row_keys, fields.path_of(FOR)),
+    };
     let entity_columns = match fields.get(BY) {
         Some(node) => reader.names(node, &fields.path_of(BY))?,
-        None => defaults.entity_columns.clone(),
+        None => matched_keys.clone(),
     };
-    if entity_columns.len() != defaults.entity_columns.len() {
+    if entity_columns.len() != matched_keys.len() {
         let span = reader.span_of(&fields.path_of(BY), &entry.value);
         reader.error(
             span,
             &fields.path_of(BY),
             format!(
-                "`{}` is a list of {} columns, but `{}.by` has {}",
+                "`{}` is a list of {} columns, but `{their_path}` has {}",
                 entity_columns.join(", "),
                 entity_columns.len(),
-                defaults.section,
-                defaults.entity_columns.len()
+                matched_keys.len()
             ),
         );
         return None;
@@ -258,6 +267,8 @@ fn read_event_source(
     }
     Some(EventSource {
         table: TimedTable { name: table.name.clone(), time: time.to_owned(), entity_keys: entity_columns },
+        row_keys,
+        alias: None,
         filter,
         features,
     })
@@ -328,6 +339,7 @@ pub fn schema() -> Value {
         FUNCTIONS.iter().map(|function| (function.name.to_owned(), argument(function))).collect();
     properties.insert("where".into(), json!({"type": "string", "description": "SQL condition that selects the events to use"}));
     properties.insert(BY.into(), columns.clone());
+    properties.insert(FOR.into(), columns.clone());
     properties.insert(WINDOWS.into(), windows.clone());
     json!({
         "type": "object",

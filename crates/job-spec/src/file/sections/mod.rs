@@ -81,6 +81,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     let write = fields.get("write").map(|n| predict::read_write(reader, n)).unwrap_or_default();
     let shard_rows = fields.get("shard_rows").and_then(|n| reader.integer(n, "shard_rows", 1, i128::from(u32::MAX)));
     let mut job = Job {
+        refresh: false,
         version: version?,
         name: name?,
         seed: seed.and_then(|s| u64::try_from(s).ok()).unwrap_or_default(),
@@ -113,6 +114,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     tune::read(reader, fields.get("tune"), learners, &mut job);
     job.monitor = fields.get("monitor").and_then(|n| monitor::read(reader, n, &job)).map(Box::new);
     job.publish = fields.get("publish").and_then(|n| publish::read(reader, n, &mut job));
+    job.refresh = fields.get("refresh").and_then(|n| reader.boolean(n, "refresh")).unwrap_or(false);
     checks::add_implicit_checks(reader, &mut job);
     split::note_leakage_risks(reader, &job);
     if reader.diagnostics.is_empty() {
@@ -268,6 +270,7 @@ pub fn schema() -> Value {
             "evaluate": evaluate::schema(),
             "monitor": monitor::schema(),
             "publish": publish::schema(),
+            "refresh": {"type": "boolean", "description": "Replace the tables that `model` carries by their current rows"},
             "predict": predict::schema(),
             "write": predict::write_schema()
         }

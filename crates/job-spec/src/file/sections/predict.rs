@@ -293,6 +293,12 @@ fn read_output_directory(reader: &mut JobFileReader<'_>, node: &YamlNode, key_pa
 /// Validates `model`, `predict` and `write` against the rest of the job.
 pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Job) {
     let key_span = |key: &str| fields.entry(key).map(|e| e.span).unwrap_or_default();
+    let has_other_work =
+        ["prepare", "checks", "evaluate", "monitor", "predict", "write"].iter().any(|key| fields.entry(key).is_some());
+    if job.refresh && (job.model.is_none() || has_other_work) {
+        let hint = "write a job that has only `model: NAME@ALIAS`, `refresh: true`, and any `tables` or `params` that differ";
+        reader.error(key_span("refresh"), "refresh", "`refresh` needs `model`, and does nothing else").set_hint(hint);
+    }
     if job.model.is_some() {
         for key in ["split", "features", "train", "publish"] {
             if fields.entry(key).is_some() {

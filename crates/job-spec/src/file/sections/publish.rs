@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_learn::registry;
 
+use crate::carried_tables::REQUEST_TABLE_PATH;
 use crate::{ExportFormat, Job, PromotionRule, PublishSpec};
 
 use crate::file::reader::{JobFileReader, MapGrammar};
@@ -16,7 +17,7 @@ const MAX_NAME_LEN: usize = 100;
 
 const PUBLISH: MapGrammar = MapGrammar {
     description: "`publish`",
-    keys: &["model", "alias", "promote", "export"],
+    keys: &["model", "alias", "promote", "export", "request_table"],
     hidden: &[],
     reserved: &["description", "tags", "card"],
     migration_hints: &[
@@ -53,7 +54,11 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &mut Job) -> O
         job.evaluate.promotion = Some(promotion);
     }
     let export = fields.get("export").map(|n| read_export_formats(reader, n)).unwrap_or_default();
-    Some(PublishSpec { model, alias, export })
+    let request_table = fields.get("request_table").and_then(|n| reader.name(n, REQUEST_TABLE_PATH));
+    if let Some(Err(error)) = request_table.as_ref().map(|name| job.list_carried_tables(name)) {
+        reader.error_at(REQUEST_TABLE_PATH, error.message).set_hint(error.hint.unwrap_or_default());
+    }
+    Some(PublishSpec { model, alias, export, request_table })
 }
 
 /// Reads `promote`, which is either an alias or a map with further settings.
@@ -156,6 +161,7 @@ pub fn schema() -> Value {
                 "to": {"type": "string", "pattern": NAME_PATTERN, "default": "production"}, "by": {"type": "number", "default": 0},
                 "metric": {"type": "string"}, "maximize": {"type": "string"}, "minimize": {"type": "string"}
             }},
+            "request_table": {"type": "string", "description": "The table whose rows a request gives; the model carries the others"},
             "export": {"anyOf": [{"enum": ["onnx"]}, {"type": "array", "items": {"enum": ["onnx"]}, "uniqueItems": true}]},
             "alias": {"type": "string", "pattern": NAME_PATTERN, "not": {"anyOf": [{"const": "latest"}, {"pattern": "^[0-9]+$"}]}}
         }

@@ -26,7 +26,8 @@ pub struct EntrySample {
 
 /// Returns the number of stored entries in the training rows.
 pub(super) fn count_entries(stats: &TreeDatasetStatistics) -> u64 {
-    stats.category_counts.iter().flatten().sum()
+    let count = |(counts, nonzeros): (&Vec<u64>, &u64)| if counts.is_empty() { *nonzeros } else { counts.iter().sum() };
+    stats.category_counts.iter().zip(&stats.max_nonzeros).map(count).sum()
 }
 
 /// Returns the threshold for [`sample_rows`] that keeps both the rows and the entries of the sample within their
@@ -47,7 +48,7 @@ impl EntrySample {
         let rows = sample_rows(seed, shard.index, matrix.rows, threshold);
         let mut entries = ColumnSample::default();
         for &row in &rows {
-            matrix.for_each_entry(row as usize, |feature, value| {
+            matrix.for_each_value(row as usize, |feature, value| {
                 if value != 0.0 {
                     entries.keys.push(((feature as u64) << 32) | u64::from(bins::key_of(value as f32)));
                 }

@@ -30,6 +30,8 @@ pub(super) struct QueryUsage<'a> {
     feature_origins: OriginSet,
     /// The origins of the target and the weight.
     label_origins: OriginSet,
+    /// Whether the rows to score are those of the table with the label, which thus cannot be optional.
+    requests_label_table: bool,
     /// The origins that identify the rows, or that a retained filter or join condition depends on.
     row_origins: OriginSet,
 }
@@ -48,6 +50,11 @@ impl<'a> QueryUsage<'a> {
         // The origins that the target or the weight reads directly, but no feature and no key, time or group column
         // does.
         let label_only: OriginSet = &(&label.direct - &features.direct) - &identity.direct;
+
+        // A model that carries its other tables has the training schema of only its request table.
+        let is_requested = |(table, _): (&str, &str)| input.tables.iter().any(|training_table| training_table.name == table);
+        let reads_request = |origins: &OriginSet| columns_of(lineage, origins).into_iter().any(is_requested);
+        let requests_label_table = reads_request(&label.direct) && !reads_request(&features.direct);
 
         let is_absent = |origin: &usize| {
             let column = lineage.origins[*origin].as_ref();
@@ -90,6 +97,7 @@ impl<'a> QueryUsage<'a> {
             computed_columns: columns_of(lineage, &lineage.computed),
             integer_sensitive: columns_of(lineage, &lineage.integer_sensitive),
             label_filters,
+            requests_label_table,
             row_origins: &conditions | &identity.transitive,
             feature_origins: features.transitive,
             label_origins: label.transitive,
@@ -100,6 +108,7 @@ impl<'a> QueryUsage<'a> {
     pub fn supplies_label(&self, join: &JoinUse, side: JoinSide) -> bool {
         let (input, other) = join.split(side);
         input.may_be_optional
+            && !self.requests_label_table
             && self.label_origins.contains(&input.marker)
             && !self.feature_origins.contains(&input.marker)
             && self.feature_origins.contains(&other.marker)

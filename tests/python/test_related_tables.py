@@ -1,0 +1,149 @@
+"""`sheaf init` on related tables: links, generated features and the other guesses."""
+
+import json
+import re
+
+import numpy as np
+import pandas as pd
+import yaml
+from program import Case
+
+KEPT_SECTIONS = ("version", "name", "tables", "point_in_time", "prepare")
+START = pd.Timestamp("2025-01-01", tz="UTC")
+
+
+def generate_shop(seed=0, customers=500):
+    """Returns five tables. A customer leaves after bad reviews, which are two joins away, or in a risky region."""
+    random = np.random.default_rng(seed)
+    regions = pd.DataFrame({"region_id": range(12), "risk": random.normal(size=12)})
+    people = pd.DataFrame({"id": range(customers), "region_id": random.integers(0, 12, customers)})
+    count = 20 * customers
+    orders = pd.DataFrame(
+        {
+            "order_id": range(count),
+            "customer_id": random.integers(0, customers, count),
+            "at": START + pd.to_timedelta(random.integers(0, 400 * 86400, count), "s"),
+            "amount": random.gamma(2, 20, count).round(2),
+            "gift": random.random(count) < 0.2,
+        }
+    )
+    reviews = orders[["order_id"]].assign(
+        written=orders["at"] + pd.Timedelta(days=3), stars=random.integers(1, 6, count)
+    )
+    days = [START + pd.Timedelta(days=day) for day in range(100, 400, 25)]
+    labels = people[["id"]].rename(columns={"id": "customer_id"}).merge(pd.DataFrame({"day": days}), how="cross")
+    recent = labels.merge(orders.merge(reviews))
+    recent = recent[(recent["written"] < recent["day"]) & (recent["written"] >= recent["day"] - pd.Timedelta(days=90))]
+    stars = labels.merge(recent.groupby(["customer_id", "day"], as_index=False)["stars"].mean(), how="left")["stars"]
+    risk = regions["risk"].to_numpy()[people["region_id"].to_numpy()[labels["customer_id"]]]
+    labels["left"] = (3 - stars.fillna(3) + risk / 2 + random.normal(0, 0.4, len(labels)) > 0.5).astype(int)
+    return {"orders": orders, "reviews": reviews, "customers": people, "regions": regions, "labels": labels}, stars
+
+
+class Proposals(Case):
+    @classmethod
+    def propose(cls, name, target, **tables):
+        (cls.folder / name).mkdir()
+        for table, rows in tables.items():
+            rows.to_parquet(cls.folder / name / f"{table}.parquet", index=False)
+        paths = " ".join(f"{name}/{table}.parquet" for table in tables)
+        done = cls.sheaf(f"init {paths} --target {target} --to {name}/job.yaml")
+        assert b"warning" not in done.stderr, done.stderr
+        return (cls.folder / name / "job.yaml").read_text()
+
+
+class Shop(Proposals):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.tables, cls.stars = generate_shop()
+        cls.text = cls.propose("shop", "left", **cls.tables)
+
+    def prepare(self, name, **replaced):
+        options = ""
+        for table, rows in replaced.items():
+            rows.to_parquet(self.folder / "shop" / f"{name}-{table}.parquet", index=False)
+            options += f" --table {table}=shop/{name}-{table}.parquet"
+        job = {key: value for key, value in yaml.safe_load(self.text).items() if key in KEPT_SECTIONS}
+        (self.folder / "shop" / f"{name}.yaml").write_text(json.dumps(job | {"write": {"prepared": f"{name}/"}}))
+        self.sheaf(f"run shop/{name}.yaml{options}")
+        return pd.read_parquet(self.folder / "shop" / name).sort_values(["customer_id", "day"], ignore_index=True)
+
+    def test_features_two_joins_away_are_found_and_equal_those_of_pandas(self):
+        rows = self.prepare("features")
+        self.assertEqual(len(rows), len(self.tables["labels"]))
+        self.assertIn("risk", rows)
+        (column,) = [name for name in rows if re.fullmatch(r"reviews\w*_mean_stars_90d", name)]
+        np.testing.assert_allclose(rows[column], self.stars, rtol=1e-12)
+        result = self.ask("run shop/job.yaml --set train.trees=40")
+        self.assertGreater(result["metrics"]["test"]["auc"], 0.88)
+
+    def test_no_feature_reads_the_future(self):
+        cutoff = START + pd.Timedelta(days=250)
+        orders, reviews = self.tables["orders"].copy(), self.tables["reviews"].copy()
+        orders.loc[orders["at"] >= cutoff, ["amount", "gift", "customer_id"]] = [1e6, True, 7]
+        reviews.loc[reviews["written"] >= cutoff, "stars"] = 99
+        before, after = self.prepare("before"), self.prepare("after", orders=orders, reviews=reviews)
+        is_early = before["day"] <= cutoff
+        pd.testing.assert_frame_equal(before[is_early], after[is_early], check_exact=True)
+        self.assertFalse(before.equals(after))
+
+    def test_the_job_and_the_model_do_not_depend_on_the_cluster_in_full_tier(self):
+        paths = " ".join(f"shop/{table}.parquet" for table in self.tables)
+        self.sheaf(f"init {paths} --target left --to shop/again.yaml --threads 1")
+        self.assertEqual((self.folder / "shop" / "again.yaml").read_text(), self.text)
+        options = ["--workers 3", "--set checks=[no_look_ahead]"]
+        hashes = {self.ask(f"run shop/job.yaml {option}")["model"]["sha256"] for option in options}
+        self.assertEqual(len(hashes), 1)
+
+
+class Guesses(Proposals):
+    def test_a_lookup_by_two_columns_and_counts_of_rows_without_times(self):
+        random = np.random.default_rng(1)
+        prices = pd.DataFrame([(s, p) for s in range(8) for p in range(9)], columns=["store_id", "product_id"])
+        prices["price"] = random.uniform(1, 9, len(prices))
+        cases = prices.sample(600, replace=True, random_state=1).assign(case_id=range(600))
+        notes = pd.DataFrame({"case_id": random.integers(0, 600, 2400), "kind": random.choice(["it's", "b"], 2400)})
+        counts = notes[notes["kind"] == "it's"].groupby("case_id").size().reindex(cases["case_id"], fill_value=0)
+        cases["cost"] = cases.pop("price") + 2 * counts.to_numpy()
+        text = self.propose("costs", "cost", notes=notes, cases=cases, prices=prices, unrelated=prices[["price"]])
+        self.assertIn("unrelated.parquet is not used", text)
+        self.assertGreater(self.ask("run costs/job.yaml --set train.trees=100")["metrics"]["test"]["r2"], 0.9)
+
+    def test_a_single_row_that_arises_hours_later_is_not_joined(self):
+        random = np.random.default_rng(4)
+        times = START + pd.to_timedelta(np.arange(300), "D")
+        visits = pd.DataFrame({"visit_id": range(300), "at": times, "x": random.random(300), "y": random.random(300)})
+        bills = pd.DataFrame({"visit_id": range(300), "sent": times + pd.Timedelta(hours=2)})
+        bills["total"] = visits["y"] + random.normal(0, 0.2, 300)
+        self.assertIn("bills.parquet is not used", self.propose("later", "y", visits=visits, bills=bills))
+
+    def test_series_become_a_forecast(self):
+        weeks = pd.DataFrame({"week": pd.date_range("2024-01-01", periods=60, freq="7D").date})
+        rows = pd.DataFrame([(s, p) for s in "ab" for p in range(3)], columns=["store", "product_id"]).merge(
+            weeks, how="cross"
+        )
+        rows["units"] = np.random.default_rng(2).poisson(40, len(rows))
+        job = yaml.safe_load(self.propose("series", "units", sales=rows.drop(index=100)))
+        self.assertEqual((job["forecast"]["frequency"], job["columns"]["group"]), ("week", ["store", "product_id"]))
+        self.assertIn("mase", self.ask("run series/job.yaml")["metrics"]["test"])
+
+    def test_leaks_and_empty_columns_are_ignored_and_text_is_used_beside_a_number(self):
+        random = np.random.default_rng(3)
+        is_broken, price = random.random(800) < 0.4, random.uniform(0, 10, 800)
+        filler = [" ".join(f"w{word}" for word in random.integers(0, 50, 4)) for _ in range(800)]
+        status = np.where(is_broken & (price > 4), "attrited", "existing")
+        rows = pd.DataFrame(
+            {
+                "review": np.where(is_broken, "arrived broken ", "works well ") + np.array(filler),
+                "price": price,
+                "left_on": pd.Series(START + pd.to_timedelta(price, "D")).where(status == "attrited"),
+                "unused": np.nan,
+                "status": status,
+            }
+        )
+        job = yaml.safe_load(self.propose("text", "status", reviews=rows))
+        self.assertEqual((job["columns"]["positive"], job["columns"]["ignore"]), ("attrited", ["left_on", "unused"]))
+        self.assertGreater(self.ask("run text/job.yaml --set train.trees=30")["metrics"]["test"]["auc"], 0.98)
+        warnings = self.ask("data profile text/reviews.parquet --target status")["warnings"]
+        self.assertTrue(any("whether `left_on` is missing" in warning for warning in warnings), warnings)
