@@ -122,6 +122,17 @@ class Payments(Carrying):
         first, second = sorted({as_of for as_of, _ in answers})
         self.assertTrue(all(scores == {first: old, second: new}[as_of] for as_of, scores in answers))
 
+    def test_cleaning_the_store_removes_only_replaced_rows(self):
+        self.write("refresh", model="m@latest", refresh=True)
+        self.sheaf("run refresh.yaml")
+        files = list((self.folder / ".sheaf" / "extracts").glob("*/*"))
+        for file in files:
+            os.utime(file, (0, 0))
+        self.sheaf("store clean")
+        self.assertEqual(sum(file.exists() for file in files), 3)
+        with self.served("m@latest") as url:
+            self.assertEqual(len(self.post(url, self.rows)[0]), len(self.rows))
+
     def test_mistakes_are_named(self):
         error = self.sheaf("plan m.yaml --set publish.request_table=payment", codes=(2,)).stderr.decode()
         self.assertIn("did you mean `payments`", error)

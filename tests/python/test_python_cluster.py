@@ -52,6 +52,17 @@ class BatchInference(FunctionCase):
             summary = cluster.finish(cluster.submit(self.write_inference(0)), "failed")
             self.assertIn("max_error_fraction of scaled", summary["error"])
 
+    def test_a_retry_repeats_no_finished_batch(self):
+        with StandingCluster(self.directory) as cluster:
+            cluster.add_worker()
+            with cluster.blocked_job(self.write_inference()) as (job, _, pid):
+                cluster.run(f"jobs cancel {job}")
+                cluster.wait_for_exit({pid})
+            cluster.finish(job, "cancelled")
+            cluster.run(f"jobs retry {job} --watch")
+            self.assert_computed_once()
+        self.assertEqual(list(self.directory.glob("**/results/python/*")), [])
+
     def test_a_restart_on_more_workers_repeats_no_finished_batch_in_full_tier(self):
         job_file = self.write_inference(buckets=5)
         with StandingCluster(self.directory) as cluster:

@@ -109,8 +109,8 @@ impl<'a> StarterJob<'a> {
             _ => commented("publish: {}", &format!("if the other tables fit in 2 GB, `{publish}` serves raw rows")),
         };
         let comment = "generated features cannot read later rows; remove this line when you add SQL";
-        let checks =
-            self.sources.iter().any(FeatureSource::is_timed).then(|| commented(NO_LOOK_AHEAD_CHECK, comment)).unwrap_or_default();
+        let has_events = self.sources.iter().any(FeatureSource::is_timed);
+        let checks = if has_events { commented(NO_LOOK_AHEAD_CHECK, comment) } else { String::new() };
         [header, &self.render_data(None), &self.roles.render_columns(), &checks, &self.roles.render_training(false), &publish]
             .concat()
     }

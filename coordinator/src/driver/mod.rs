@@ -306,17 +306,23 @@ impl JobDriver {
                 if record.term.0 == driver.context.epoch { "the store was unavailable" } else { "the coordinator was restarted" };
             driver.log(None, format!("{cause}; resuming the job after {finished} finished phases"));
         }
-        if requirement.python.is_some() {
+        let uses_python = requirement.python.is_some();
+        if uses_python {
             let job: &Job = spec.existing.as_ref().map_or(spec.request.job(), |existing| &existing.job);
             let only_scores = spec.existing.is_some() || matches!(spec.request, JobRequest::Predict(_));
             user_code::enable(&mut driver, job, requirement, only_scores).await?;
         }
         Box::pin(extract::run(&mut driver, &spec.request, spec.existing.as_ref())).await?;
-        match (spec.request, spec.existing) {
+        let output = match (spec.request, spec.existing) {
             (JobRequest::Run { .. }, Some(existing)) => existing_model::run(&mut driver, &existing).await,
             (JobRequest::Run { job }, None) => run::run(&mut driver, &job).await,
             (JobRequest::Predict(request), _) => predict::run(&mut driver, &request).await,
+        }?;
+        // This includes a violated check, since a retry would otherwise get the same failed rows.
+        if uses_python {
+            user_code::remove_results(&driver).await;
         }
+        Ok(output)
     }
 
     /// Returns the location of the files that are removed when the job ends.

@@ -48,6 +48,19 @@ pub fn select_pool(
     Ok(chosen)
 }
 
+/// Returns the directory of the stored batches of Python tables. All attempts of a job share it.
+fn locate_results(driver: &JobDriver) -> String {
+    let first_job = driver.first_job.as_ref().unwrap_or(&driver.job.0);
+    sheaf_data_storage::documents::join(&driver.context.store_root, &format!("jobs/{first_job}/results"))
+}
+
+/// Removes the stored batches of a job that has run to its end.
+pub(super) async fn remove_results(driver: &JobDriver) {
+    if let Err(error) = driver.context.registry.json_store().stores.delete_directory(&locate_results(driver)).await {
+        driver.log(None, format!("the stored batches remain until the job is removed from the store: {error}"));
+    }
+}
+
 /// Lets the stages and queries of a job run Python code, and restricts them to the workers that can.
 pub async fn enable(
     driver: &mut JobDriver,
@@ -62,7 +75,7 @@ pub async fn enable(
         namespace: driver.namespace.clone(),
         store: driver.context.store_root.clone(),
         job: Some(driver.job.0.clone()),
-        job_directory: Some(driver.temporary_directory()),
+        job_directory: Some(locate_results(driver)),
         timeout_seconds: job.python_timeout_seconds(),
     };
     driver.user_code_scope = Some(serde_json::to_string(&scope).map_err(ExecutionError::internal)?);

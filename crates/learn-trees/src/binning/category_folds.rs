@@ -57,7 +57,7 @@ impl<'a> ShardFolds<'a> {
         let interval = if self.rule.key_feature == Some(feature) { 2 } else { HIDING_INTERVAL };
         let stream = RandomStream::new(self.rule.seed, "hidden categories", u64::from(self.shard.index), feature as u64);
         let bits = generate_bits(stream, self.shard.range(DataSplit::Train).len() as u32).into_iter().enumerate();
-        bits.filter(move |(_, bits)| u64::from(*bits) % interval == 0).map(|(row, _)| row)
+        bits.filter(move |(_, bits)| bits % interval == 0).map(|(row, _)| row)
     }
 
     /// Returns the fold of each row. Random folds differ between features.
