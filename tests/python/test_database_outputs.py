@@ -91,6 +91,15 @@ class Outputs(DatabaseCase):
         self.assertEqual(found, [(19.99, 1, "2020-01-01 10:00:00", 1, 0.5)] * 2)
         self.assert_refused("holds numbers", "notes/prices", "SELECT 'abc' AS n")
 
+    def test_sqlite_changes_no_text_or_decimal_to_another_number(self):
+        with contextlib.closing(sqlite3.connect(self.file, isolation_level=None)) as database:
+            database.execute("CREATE TABLE codes (code uuid, amount decimal(30, 2))")
+            self.assert_refused("the value `00123`", "notes/codes", "SELECT '00123' AS code")
+            amount = "CAST('{}' AS DECIMAL(30, 2)) AS amount".format
+            self.assert_refused("the value `12345678901234.56`", "notes/codes", f"SELECT {amount(12345678901234.56)}")
+            self.load("notes/codes", f"SELECT 'nan' AS code, {amount(1234567890123.45)}")
+            self.assertEqual(database.execute("SELECT * FROM codes").fetchall(), [("nan", 1234567890123.45)])
+
     def test_postgresql_changes_no_value_and_no_other_table_silently(self):
         self.execute("CREATE DOMAIN whole AS int")
         self.execute("CREATE DOMAIN age AS whole")
@@ -107,6 +116,23 @@ class Outputs(DatabaseCase):
 
         self.execute("CREATE TABLE child (id int REFERENCES strict ON DELETE CASCADE)")
         self.assert_refused("would change `child`", "sink/strict", "SELECT 1 AS id", "overwrite")
+
+    def test_postgresql_keeps_the_digits_of_floats_and_the_rows_behind_partitions_and_views(self):
+        for statement in [
+            "CREATE DOMAIN count AS int",
+            "CREATE TABLE parted (id int PRIMARY KEY, x numeric, ns count[], t time, c name) PARTITION BY RANGE (id)",
+            "CREATE TABLE part PARTITION OF parted FOR VALUES FROM (0) TO (9)",
+            "CREATE VIEW shown AS SELECT * FROM parted",
+        ]:
+            self.execute(statement)
+        self.load("sink/parted", "SELECT 1 AS id, CAST(1234567 AS REAL) AS x, [1, 2] AS ns", "overwrite")
+        self.assertEqual(self.execute("SELECT x::text, ns::text FROM parted"), [("1234567", "{1,2}")])
+        self.assert_refused("holds integers", "sink/parted", "SELECT 2 AS id, [1.5] AS ns")
+        self.assert_refused("holds times of day", "sink/parted", "SELECT 2 AS id, TIMESTAMP '2020-01-01 22:00:00' AS t")
+        self.assert_refused("cuts off long text", "sink/parted", "SELECT 2 AS id, 'a' AS c")
+        self.execute("CREATE TABLE detail (id int REFERENCES part ON DELETE CASCADE)")
+        self.assert_refused("would change `detail`", "sink/parted", "SELECT 1 AS id", "overwrite")
+        self.assert_refused("behind this view", "sink/shown", "SELECT 1 AS id", "overwrite")
 
     def test_a_lost_reply_to_the_commit_adds_the_rows_once(self):
         self.relay.lost_commits = 1

@@ -3,7 +3,7 @@
 use adbc_core::options::{IngestMode, OptionStatement};
 use adbc_core::{Optionable as _, Statement as _};
 use arrow::array::{ArrayRef, AsArray as _, RecordBatch};
-use arrow::compute::{CastOptions, cast_with_options};
+use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{DataType, Float64Type, TimeUnit};
 use arrow::util::display::FormatOptions;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
@@ -31,6 +31,8 @@ struct LoadedColumn<'a> {
     declared: String,
     /// The type in which the driver receives it.
     sent: DataType,
+    /// Whether SQLite stores its values as numbers wherever they look like one.
+    becomes_number: bool,
 }
 
 /// Runs a load. After an error, closing the connection rolls it back.
@@ -56,7 +58,13 @@ pub fn load(session: &mut DatabaseSession, request: &LoadRequest, files: &InputF
             )
         };
         mapped
-            .map(|((declared, sent), data_type)| LoadedColumn { name: &column.name, data_type, declared, sent })
+            .map(|((declared, sent), data_type)| LoadedColumn {
+                name: &column.name,
+                data_type,
+                declared,
+                sent,
+                becomes_number: false,
+            })
             .ok_or_else(|| ExtractError::Invalid(problem()))
     });
     let mut columns = columns.collect::<Result<Vec<_>, _>>()?;
@@ -66,13 +74,15 @@ pub fn load(session: &mut DatabaseSession, request: &LoadRequest, files: &InputF
         let names: Vec<String> = targets.iter().map(|target| quote_identifier(&target.name)).collect();
         let insertion = format!("INSERT INTO {} ({})", quote_table(&request.table), names.join(", "));
         if is_sqlite {
-            // A column without a type would keep a decimal as text.
-            for (column, _) in columns
-                .iter_mut()
-                .zip(&targets)
-                .filter(|(column, target)| column.data_type.is_decimal() && target.type_name.is_empty())
-            {
-                column.sent = DataType::Float64;
+            for (column, target) in columns.iter_mut().zip(&targets) {
+                let type_name = target.type_name.to_lowercase();
+                // A column without a type would keep a decimal as text.
+                if column.data_type.is_decimal() && type_name.is_empty() {
+                    column.sent = DataType::Float64;
+                }
+                let keeps_text =
+                    type_name.is_empty() || ["char", "clob", "text", "blob"].iter().any(|part| type_name.contains(part));
+                column.becomes_number = !keeps_text || column.sent != DataType::Utf8;
             }
             let sql = format!("{insertion} VALUES ({})", vec!["?"; names.len()].join(", "));
             clear_table(session, request)?;
@@ -103,10 +113,14 @@ fn describe_table(session: &mut DatabaseSession, table: &str) -> Result<Vec<Targ
             ("SELECT name, type, '' FROM pragma_table_info(?)", table.strip_prefix("main.").unwrap_or(table).to_owned())
         }
         _ => (
-            "WITH RECURSIVE types(name, id) AS (\
-               SELECT attname, atttypid FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped \
-               UNION ALL SELECT name, typbasetype FROM types JOIN pg_type t ON t.oid = id WHERE typtype = 'd') \
-             SELECT name::text, format_type(id, -1), typcategory::text FROM types JOIN pg_type t ON t.oid = id WHERE typtype <> 'd'",
+            "WITH RECURSIVE types(name, id, suffix) AS (\
+               SELECT attname, atttypid, ''::text FROM pg_attribute \
+               WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped \
+               UNION ALL SELECT name, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, \
+                 CASE typtype WHEN 'd' THEN suffix ELSE '[]' END \
+               FROM types JOIN pg_type t ON t.oid = id WHERE typtype = 'd' OR typcategory = 'A') \
+             SELECT name::text, format_type(id, -1) || suffix, typcategory::text || suffix \
+             FROM types JOIN pg_type t ON t.oid = id WHERE typtype <> 'd' AND typcategory <> 'A'",
             quote_table(table),
         ),
     };
@@ -187,7 +201,11 @@ fn describe_loss(values: &DataType, column_type: &str, kind: DriverKind) -> Opti
             Some("integers; round the values, and cast them")
         }
         DataType::Timestamp(..) if column_type == "date" => Some("dates; cast the timestamps to DATE"),
+        DataType::Timestamp(..) if column_type.starts_with("time with") => Some("times of day; format the timestamps as such"),
         DataType::Null | DataType::Boolean => None,
+        _ if kind == DriverKind::Postgresql && ["name", "\"char\""].contains(&column_type.as_str()) => {
+            Some("a type that cuts off long text; change it to text")
+        }
         other => (!other.is_numeric() && has_part(&["int", "real", "floa", "doub", "numeric", "decimal"]))
             .then_some("numbers; cast the values"),
     }
@@ -197,10 +215,13 @@ fn describe_loss(values: &DataType, column_type: &str, kind: DriverKind) -> Opti
 fn clear_table(session: &mut DatabaseSession, request: &LoadRequest) -> Result<(), ExtractError> {
     let table = quote_table(&request.table);
     if request.replaces_rows && session.kind == DriverKind::Postgresql {
-        let sql = "SELECT conrelid::regclass::text FROM pg_constraint \
-                   WHERE confrelid = to_regclass($1) AND conrelid <> confrelid AND confdeltype IN ('c', 'n', 'd')";
+        let sql = "WITH RECURSIVE parts(id) AS (\
+                     SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN parts ON inhparent = id) \
+                   SELECT format('`%s` through a foreign key', conrelid::regclass) FROM pg_constraint \
+                   WHERE confrelid IN (TABLE parts) AND conrelid NOT IN (TABLE parts) AND confdeltype IN ('c', 'n', 'd') \
+                   UNION ALL SELECT 'the tables behind this view' FROM pg_class WHERE oid IN (TABLE parts) AND relkind = 'v'";
         if let Some(other) = session.fetch_text(sql, vec![to_array(&JobParam::Text(table.clone()))?])?.first() {
-            let problem = format!("replacing the rows of `{}` would change `{other}` through a foreign key", request.table);
+            let problem = format!("replacing the rows of `{}` would change {other}", request.table);
             return Err(ExtractError::Invalid(format!("{problem}; write to another table, and merge it in the database")));
         }
     }
@@ -227,8 +248,13 @@ fn stage_rows(
         let staged = map_to_postgresql(&column.sent).map_or_else(|| column.declared.clone(), |(name, _)| name);
         definitions.push(format!("\"{index}\" {staged}"));
         // Text is parsed as a UUID, JSON or an enum only on request. Any other conversion is that of an assignment.
-        let type_name = if column.declared == "text" && !target.is_text { &target.type_name } else { &column.declared };
-        select_list.push(format!("\"{index}\"::{type_name}"));
+        let is_parsed = column.declared == "text" && !target.is_text;
+        // Assigning a float to a decimal would keep only 6 or 15 digits.
+        let is_float = ["real", "double"].iter().any(|name| column.declared.starts_with(name));
+        select_list.push(match is_parsed || (is_float && target.type_name.starts_with("numeric")) {
+            true => format!("\"{index}\"::text::{}", target.type_name),
+            false => format!("\"{index}\"::{}", column.declared),
+        });
     }
     session.execute(&format!("CREATE TEMP TABLE {STAGING_TABLE} ({}) ON COMMIT DROP", definitions.join(", ")))?;
     send_batches(files, columns, /* is_sqlite */ false, |values| {
@@ -260,7 +286,11 @@ fn send_batches(
         for batch in ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(BATCH_ROWS).build()? {
             let batch = batch?;
             let convert = |column: &LoadedColumn<'_>| {
-                let values = cast_with_options(batch.column(batch.schema().index_of(column.name)?), &column.sent, &options)?;
+                let values = batch.column(batch.schema().index_of(column.name)?);
+                if column.becomes_number {
+                    check_numerals(column.name, values)?;
+                }
+                let values = cast_with_options(values, &column.sent, &options)?;
                 if is_sqlite
                     && values.as_primitive_opt::<Float64Type>().is_some_and(|floats| floats.iter().flatten().any(f64::is_nan))
                 {
@@ -275,6 +305,24 @@ fn send_batches(
         }
     }
     Ok(())
+}
+
+/// Fails if SQLite would turn a text into a number, or round a decimal to a float.
+fn check_numerals(name: &str, values: &ArrayRef) -> Result<(), ExtractError> {
+    let is_decimal = values.data_type().is_decimal();
+    if !is_decimal && !values.data_type().is_string() {
+        return Ok(());
+    }
+    let is_changed = |text: &&str| match is_decimal {
+        true => text.parse::<i64>().is_err() && text.replace(['-', '.'], "").trim_matches('0').len() > f64::DIGITS as usize,
+        false => text.trim().parse::<f64>().is_ok() && text.contains(|c: char| c.is_ascii_digit()),
+    };
+    match cast(values, &DataType::Utf8)?.as_string::<i32>().iter().flatten().find(is_changed) {
+        Some(text) => Err(ExtractError::Invalid(format!(
+            "SQLite would change the value `{text}` of column `{name}` to a float or an integer; declare the column as TEXT"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the type of a new column, and the type in which its values are sent.
