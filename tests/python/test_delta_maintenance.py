@@ -100,7 +100,7 @@ class Maintenance(ChangeCase):
             ("plain", "VACUUM t", "not a Delta table"),
             ("mixed", "VACUUM t", "1 hour 9 weeks"),
             ("mixed", "VACUUM t RETAIN -1 HOURS", "RETAIN number HOURS"),
-            ("mixed", "ALTER TABLE t SET TBLPROPERTIES ('delta.columnMapping.mode' = 'name')", "not supported"),
+            ("mixed", "ALTER TABLE t SET TBLPROPERTIES ('delta.columnMapping.mode' = 'id')", "none or name"),
             ("mixed", "ALTER TABLE t SET TBLPROPERTIES (delta.appendOnly = 'yes')", "true or false"),
         ]:
             with self.subTest(statement):

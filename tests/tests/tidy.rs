@@ -367,7 +367,7 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
         allow_only_in(learner.name, &format!("/algorithms/{}.rs", learner.name));
     }
     // The names in the `ambiguous` lists also have unrelated meanings.
-    let ambiguous = ["sql", "drop", "keep", "normalize", "standardize", "power", "pca", "select", "binarize", "python"];
+    let ambiguous = ["sql", "drop", "keep", "rename", "normalize", "standardize", "power", "pca", "select", "binarize", "python"];
     for step in find_declaring_files("job-spec", "STEP").iter().filter(|step| !ambiguous.contains(&step.stem())) {
         allow_only_in(step.stem(), &step.path);
     }

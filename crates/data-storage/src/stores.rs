@@ -17,6 +17,7 @@ mod federation;
 mod gcs;
 mod grants;
 mod hdfs;
+mod hdfs_store;
 mod idle_timeout;
 mod listing;
 mod location;

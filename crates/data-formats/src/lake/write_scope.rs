@@ -16,7 +16,6 @@ use sheaf_data_storage::stores::ObjectVersion;
 use sheaf_errors::{ErrorKind, JobError};
 use sheaf_sql_spec::table_change::{ChangeCounts, ChangeOperation};
 
-use super::delta::deletion_vectors::WrittenVector;
 use super::key_ranges::KeyRanges;
 use super::snapshot::TableSnapshot;
 use crate::columns::batches::cast_strict;
@@ -102,6 +101,15 @@ pub struct FileRewrite {
     pub vectors: BTreeMap<String, WrittenVector>,
     /// The numbers of changed rows.
     pub counts: ChangeCounts,
+}
+
+/// The new deletion vector of a data file that stays in its table.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct WrittenVector {
+    /// The descriptor, as in the log.
+    pub(super) descriptor: serde_json::Value,
+    /// The number of rows in the data file, with the deleted ones.
+    pub(super) stored_rows: u64,
 }
 
 /// Returns the schema of the partition columns `names`.

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::hdfs::HdfsStore;
+use super::hdfs_store::HdfsStore;
 use super::s3_copy::PartCopier;
 use super::vended::VendedCredentials;
 

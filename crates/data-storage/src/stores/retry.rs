@@ -26,7 +26,6 @@ use reqwest::{Method, StatusCode};
 use sheaf_errors::{DiagnosticCode, ExponentialBackoff, format_error_chain};
 use tracing::{debug, warn};
 
-use super::backends::EnvLookup;
 use super::idle_timeout::{IDLE_TIMEOUT, IdleTimeoutClient};
 use super::meter::{RequestCounts, RequestMeter};
 use crate::error::StoreOutageError;
@@ -74,7 +73,7 @@ pub(super) struct RetryingConnector {
 }
 
 impl RetryingConnector {
-    pub(super) fn new(environment: EnvLookup<'_>) -> Result<Self, String> {
+    pub(super) fn new(environment: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
         let invalid = |text: &str| format!("{DEADLINE_VARIABLE} is `{text}`; set it to an integer number of seconds");
         let seconds = environment(DEADLINE_VARIABLE).map(|text| text.parse().map_err(|_| invalid(&text))).transpose()?;
         let deadline = seconds.map(Duration::from_secs);

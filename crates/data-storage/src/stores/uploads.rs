@@ -20,7 +20,7 @@ use sheaf_errors::DiagnosticCode;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio_util::io::InspectReader;
 
-use super::hdfs::locate_pending;
+use super::hdfs_store::locate_pending;
 use super::{StoreRegistry, azure, bucket_root, is_remote};
 use crate::error::DataError;
 use crate::{durable, sandbox};

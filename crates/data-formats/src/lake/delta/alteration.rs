@@ -17,8 +17,8 @@ use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
 use super::maintenance::change_metadata;
 use super::properties::MAPPING_MODE;
-use super::write::WriteError;
-use super::{change_feed, evolution, local_times};
+use super::snapshot_access::WriteError;
+use super::{evolution, features, local_times};
 
 /// A change of a table's definition. A path is a column followed by the fields of structs.
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ pub async fn alter_table(
             TableAlteration::DropConstraint(name, may_be_absent) => return Ok(drop_constraint(metadata, name, *may_be_absent)?),
         }
         if table.table_configuration().is_feature_enabled(&TableFeature::ChangeDataFeed) {
-            change_feed::check_column_names(&layout.schema)?;
+            features::check_feed_columns(&layout.schema)?;
         }
         Ok(layout.store_definition(metadata)?)
     };

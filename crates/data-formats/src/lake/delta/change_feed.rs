@@ -19,16 +19,13 @@ use sheaf_table_spec::TableSpec;
 use sheaf_table_spec::table_version::{VersionSelector, unavailable_version};
 
 use super::actions::{FileAction, LogAction, read_commit};
+use super::features::{COMMIT_TIMESTAMP, COMMIT_VERSION, FEED_PROPERTY, check_feed_columns};
 use super::history::list_commit_times;
 use super::log_listing::CONCURRENT_READS;
 use super::statement_rows::CHANGE_TYPE;
 use super::versions::{describe_file, describe_snapshot, load_snapshot, read_snapshot};
 use crate::lake::snapshot::{SnapshotDelete, SnapshotFile, TableSnapshot};
 use crate::types;
-
-pub(super) const FEED_PROPERTY: &str = "delta.enableChangeDataFeed";
-const COMMIT_VERSION: &str = "_commit_version";
-const COMMIT_TIMESTAMP: &str = "_commit_timestamp";
 
 /// Reads the version that a table selects, or the changes up to that if it has `changes_from`.
 pub(crate) async fn read_table(
@@ -50,7 +47,7 @@ async fn read_changes(
     end: &Snapshot,
     job_path: &str,
 ) -> Result<TableSnapshot, DataError> {
-    check_column_names(&end.schema()).map_err(|error| JobError { path: job_path.to_owned(), ..error })?;
+    check_feed_columns(&end.schema()).map_err(|error| JobError { path: job_path.to_owned(), ..error })?;
     let mut feed = describe_snapshot(end, directory, Vec::new())?;
     let partitions: Vec<_> = feed.columns.iter().filter(|column| column.is_partition).cloned().collect();
     feed.statistics = None;
@@ -92,17 +89,6 @@ async fn read_changes(
         }
     }
     Ok(feed)
-}
-
-/// Rejects a table that has one of the feed's own columns.
-pub(super) fn check_column_names(schema: &StructType) -> Result<(), JobError> {
-    let is_reserved = |name: &&String| [CHANGE_TYPE, COMMIT_VERSION, COMMIT_TIMESTAMP].contains(&name.to_lowercase().as_str());
-    match schema.fields().map(StructField::name).find(is_reserved) {
-        Some(name) => {
-            Err(JobError::at("", format!("a table with a change data feed cannot have a column `{name}`")).hint("rename it"))
-        }
-        None => Ok(()),
-    }
 }
 
 /// Returns the first version of a range. It is the one after the last if there are no changes yet.

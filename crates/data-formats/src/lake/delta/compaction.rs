@@ -9,8 +9,8 @@ use sheaf_data_storage::stores::StoreRegistry;
 use super::layout::DeltaLayout;
 use super::log::DeltaDataFile;
 use super::replay_cache::active_files;
+use super::snapshot_access::{require_table, with_version};
 use super::url_to_location;
-use super::write::{require_table, with_version};
 use crate::lake::write_scope::{PartitionFilter, encode_partitions, parse_partitions};
 
 /// `OPTIMIZE` combines the files below this size, which is half of that of new files.

@@ -16,9 +16,9 @@ use url::Url;
 use super::actions::{LogAction, read_commit};
 use super::log::DeltaDataFile;
 use super::log_listing::CONCURRENT_READS;
+use super::snapshot_access::list_files;
 use super::url_to_location;
 use super::versions::describe_snapshot;
-use super::write::list_files;
 use crate::lake::key_ranges::exclude_files;
 use crate::lake::write_scope::{TableRead, WriteScope, conflict_error};
 

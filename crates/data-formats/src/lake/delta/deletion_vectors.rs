@@ -7,7 +7,6 @@ use delta_kernel::KernelResult;
 use delta_kernel::actions::deletion_vector_writer::{KernelDeletionVector, StreamingDeletionVectorWriter};
 use futures::{StreamExt as _, TryStreamExt as _};
 use roaring::RoaringTreemap;
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -19,22 +18,14 @@ use sheaf_data_storage::stores::StoreRegistry;
 use super::commit::format_uuid;
 use super::log::DeltaDataFile;
 use super::log_listing::CONCURRENT_READS;
+use super::snapshot_access::list_files;
 use super::versions::load_vector;
-use super::write::list_files;
 use super::{open_table, url_to_location};
+use crate::lake::write_scope::WrittenVector;
 use crate::parquet_file::ParquetFile;
 
 /// The size at which a file of vectors ends. A reader fetches the whole file for each vector in it.
 const FILE_BYTES: usize = 64 << 10;
-
-/// The new deletion vector of a data file that stays in its table.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct WrittenVector {
-    /// The descriptor, as in the log.
-    descriptor: Value,
-    /// The number of rows in the data file, with the deleted ones.
-    stored_rows: u64,
-}
 
 /// Stores the vectors that also delete the given rows of a version's files, by their locations. Returns the vectors of the files
 /// that still have rows. The names of the stored files depend only on `run` and their contents, so this can be repeated.

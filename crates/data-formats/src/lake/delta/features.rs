@@ -5,14 +5,13 @@
 //! outright, so this module looks at what the table actually uses.
 
 use delta_kernel::Snapshot;
-use delta_kernel::schema::DataType;
+use delta_kernel::schema::{DataType, StructField, StructType};
 use delta_kernel::table_features::TableFeature;
 use sheaf_errors::JobError;
 use sheaf_sql_spec::table_change::ChangeOperation;
 
-use super::change_feed;
 use super::layout::DeltaLayout;
-use super::statement_rows::find_row_tracking_names;
+use super::statement_rows::{CHANGE_TYPE, find_row_tracking_names};
 
 /// The newest writer version of the protocol.
 const MAX_WRITER_VERSION: i32 = 7;
@@ -42,6 +41,22 @@ const SUPPORTED: [&str; 19] = [
 
 /// The writer features about the values of rows. The kernel rejects them, because they need a SQL engine.
 pub(super) const VALUE_FEATURES: [&str; 4] = ["checkConstraints", "generatedColumns", "identityColumns", "invariants"];
+
+/// The property that enables the change data feed, and the columns that the feed adds beside [`CHANGE_TYPE`].
+pub(super) const FEED_PROPERTY: &str = "delta.enableChangeDataFeed";
+pub(super) const COMMIT_VERSION: &str = "_commit_version";
+pub(super) const COMMIT_TIMESTAMP: &str = "_commit_timestamp";
+
+/// Rejects a table that has one of the change data feed's own columns.
+pub(super) fn check_feed_columns(schema: &StructType) -> Result<(), JobError> {
+    let is_reserved = |name: &&String| [CHANGE_TYPE, COMMIT_VERSION, COMMIT_TIMESTAMP].contains(&name.to_lowercase().as_str());
+    match schema.fields().map(StructField::name).find(is_reserved) {
+        Some(name) => {
+            Err(JobError::at("", format!("a table with a change data feed cannot have a column `{name}`")).hint("rename it"))
+        }
+        None => Ok(()),
+    }
+}
 
 /// Rejects a protocol with a version or a feature that Sheaf does not know.
 pub(super) fn check_protocol(snapshot: &Snapshot) -> Result<(), JobError> {
@@ -85,7 +100,7 @@ impl ChangeFeatures {
         }
         let has_change_feed = table.is_feature_enabled(&TableFeature::ChangeDataFeed);
         if has_change_feed {
-            change_feed::check_column_names(&snapshot.schema())?;
+            check_feed_columns(&snapshot.schema())?;
         }
         Ok(Self {
             layout: DeltaLayout::from_snapshot(snapshot),

@@ -15,7 +15,8 @@ use sheaf_data_storage::stores::StoreRegistry;
 use super::actions::read_commit;
 use super::log_listing::CONCURRENT_READS;
 use super::replay_cache::active_files;
-use super::write::{is_table, require_table, with_table};
+use super::snapshot_access::{require_table, with_table};
+use super::write::is_table;
 use crate::types;
 
 /// Returns the modification time of each commit from the version `first` on, in milliseconds.

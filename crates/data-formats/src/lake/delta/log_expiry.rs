@@ -8,7 +8,7 @@ use sheaf_data_storage::error::DataError;
 use sheaf_data_storage::stores::{ObjectEntry, StoreRegistry};
 
 use super::properties::find_log_retention;
-use super::write::{require_table, with_version};
+use super::snapshot_access::{require_table, with_version};
 
 /// The most by which the store's time of a commit is assumed to precede the time in its actions.
 const CLOCK_MARGIN_MS: i64 = 60_000;

@@ -14,18 +14,18 @@ use sheaf_errors::JobError;
 use sheaf_table_spec::AppTransaction;
 use sheaf_table_spec::table_version::{VersionSelector, unavailable_version};
 
-use super::change_feed::{FEED_PROPERTY, check_column_names};
 use super::commit::{DeltaWriteOptions, PendingCommit, add_existing_file, metadata_actions};
 use super::engine::KernelEngine;
-use super::features::check_protocol;
+use super::features::{FEED_PROPERTY, check_feed_columns, check_protocol};
 use super::layout::DeltaLayout;
 use super::log::DeltaDataFile;
 use super::properties::{PropertyChanges, normalize};
 use super::replay_cache::active_files;
+use super::snapshot_access::{WriteError, require_table};
 use super::transactions::committed_rows;
 use super::vacuum::{VacuumOptions, VacuumPlan, delete_files, find_last_uses, plan_until, plan_vacuum};
 use super::versions::{load_snapshot, locate_objects};
-use super::write::{NextVersion, WriteError, commit_version, require_table};
+use super::write::{NextVersion, commit_version};
 use crate::lake::write_scope::conflict_error;
 
 /// Later writer versions keep state in the metadata that must not go back, such as the highest column ID.
@@ -58,7 +58,7 @@ pub async fn change_properties(
     options.options.properties = values;
     let edit = move |table: &Snapshot, _: &KernelEngine, metadata: &mut Value| {
         if changes.get(FEED_PROPERTY).is_some_and(|value| value.as_deref() == Some("true")) {
-            check_column_names(&table.schema())?;
+            check_feed_columns(&table.schema())?;
         }
         if let Some(Value::Object(properties)) = metadata.get_mut("configuration") {
             properties.retain(|key, _| changes.get(key).is_none_or(Option::is_some));

@@ -31,6 +31,7 @@ pub mod properties;
 mod protocol;
 mod replay_cache;
 mod skipping;
+mod snapshot_access;
 pub mod statement_rows;
 mod statistics;
 mod transactions;

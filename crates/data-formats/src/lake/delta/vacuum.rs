@@ -26,8 +26,8 @@ use super::log_expiry::{find_log_start, find_oldest_retained, is_retained};
 use super::log_listing::{CONCURRENT_READS, parse_version};
 use super::properties::{FILE_RETENTION, KEEP_MODEL_VERSIONS, parse_interval, read_flag};
 use super::replay_cache::active_files;
+use super::snapshot_access::{WriteError, require_table, with_table, with_version};
 use super::versions::locate_objects;
-use super::write::{WriteError, require_table, with_table, with_version};
 
 /// The prefix of the subdirectory of the table to which an attempt of a job writes its files.
 pub const RUN_PREFIX: &str = "run-";

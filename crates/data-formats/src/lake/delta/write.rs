@@ -24,12 +24,11 @@ use super::layout::DeltaLayout;
 use super::log::DeltaDataFile;
 use super::log_listing::LogListing;
 use super::properties::find_log_retention;
-use super::replay_cache::{active_files, load_listed};
+use super::replay_cache::active_files;
+use super::snapshot_access::{WriteError, with_table, with_version};
 use super::statement_rows::{StatementLayout, list_visible};
 use super::transactions::committed_rows;
-use super::{
-    change_feed, checkpoint, conflicts, evolution, features, local_times, open_table, statistics, table_error, url_to_location,
-};
+use super::{checkpoint, conflicts, evolution, features, local_times, statistics, url_to_location};
 use crate::lake::delta::commit::{DeltaWriteOptions, NewDataFile};
 use crate::lake::write_scope::conflict_error;
 
@@ -38,17 +37,6 @@ const MAX_CONFLICTS: u32 = 100;
 
 /// The time after which a commit is looked for in the log, although the store has accepted it.
 const MAX_UNCHECKED_COMMIT_TIME: Duration = Duration::from_secs(30);
-
-/// A failure of the Delta kernel or the store, or a write that the table cannot accept.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum WriteError {
-    #[error(transparent)]
-    Kernel(#[from] KernelError),
-    #[error(transparent)]
-    Rejected(#[from] JobError),
-    #[error(transparent)]
-    Data(#[from] DataError),
-}
 
 /// Returns whether a directory holds a Delta table.
 pub async fn is_table(stores: &StoreRegistry, table_dir: &str) -> Result<bool, DataError> {
@@ -98,15 +86,6 @@ pub async fn read_change_features(
 ) -> Result<Option<ChangeFeatures>, DataError> {
     with_version(stores, table_dir, version, move |table, _| {
         Ok(table.map(|table| ChangeFeatures::new(&table, rewriter)).transpose()?)
-    })
-    .await
-}
-
-/// Returns the files of a version.
-pub(super) async fn list_files(stores: &StoreRegistry, table_dir: &str, version: u64) -> Result<Vec<DeltaDataFile>, DataError> {
-    let log_stores = stores.clone();
-    with_version(stores, table_dir, Some(version), move |table, engine| {
-        Ok(active_files(&log_stores, &require_table(table)?, engine)?)
     })
     .await
 }
@@ -164,9 +143,9 @@ fn choose_layout(table: Option<&Snapshot>, rows: &Schema, write: &DeltaWriteOpti
         (Some(snapshot), Some(mode)) => evolution::evolve(snapshot, own_layout()?, mode)?,
     };
     if table.is_some_and(|table| table.table_configuration().is_feature_enabled(&TableFeature::ChangeDataFeed))
-        || write.options.properties.get(change_feed::FEED_PROPERTY).is_some_and(|flag| flag == "true")
+        || write.options.properties.get(features::FEED_PROPERTY).is_some_and(|flag| flag == "true")
     {
-        change_feed::check_column_names(&layout.schema)?;
+        features::check_feed_columns(&layout.schema)?;
     }
     if !write.partition_by.is_empty() && write.partition_by != layout.partition_columns {
         let message = format!("this Delta table is partitioned by [{}]", layout.partition_columns.join(", "));
@@ -371,42 +350,4 @@ fn select_partitions(
         &new,
         existing.into_iter().zip(old).collect(),
     ))
-}
-
-/// Runs a blocking function on the latest snapshot of the table in a directory, or on `None` if there is no table.
-pub(super) async fn with_table<T: Send + 'static>(
-    stores: &StoreRegistry,
-    table_dir: &str,
-    operation: impl FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<T, WriteError> + Send + 'static,
-) -> Result<T, DataError> {
-    with_version(stores, table_dir, None, operation).await
-}
-
-/// Returns the snapshot of a table that existed a moment ago.
-pub(super) fn require_table(table: Option<SnapshotRef>) -> Result<SnapshotRef, JobError> {
-    table.ok_or_else(|| conflict_error("the table was removed"))
-}
-
-/// Like [`with_table`], for any version.
-pub(super) async fn with_version<T: Send + 'static>(
-    stores: &StoreRegistry,
-    table_dir: &str,
-    version: Option<u64>,
-    operation: impl FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<T, WriteError> + Send + 'static,
-) -> Result<T, DataError> {
-    let listing = LogListing::read_for(stores, table_dir, version).await?;
-    let (mut engine, url) = open_table(stores, table_dir)?;
-    let stores = stores.clone();
-    let task = tokio::task::spawn_blocking(move || -> Result<T, WriteError> {
-        let table =
-            (!listing.files().is_empty()).then(|| load_listed(&stores, &listing, &url, version, &mut engine)).transpose()?;
-        operation(table, &engine)
-    });
-    task.await.map_err(|error| DataError::internal(table_dir, error))?.map_err(|error| match error {
-        WriteError::Kernel(error) => table_error(table_dir, "writable as", error),
-        WriteError::Rejected(error) | WriteError::Data(DataError::Job(error)) => {
-            JobError { message: format!("{table_dir}: {}", error.message), ..error }.into()
-        }
-        WriteError::Data(error) => error,
-    })
 }

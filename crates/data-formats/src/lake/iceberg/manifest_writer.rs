@@ -80,6 +80,11 @@ fn record(name: &str, fields: Vec<Value>) -> Value {
     json!({"type": "record", "name": name, "fields": fields})
 }
 
+/// Returns a record that is named after the ID of its field, as in Iceberg's own files.
+fn nested_record(id: u32, fields: Vec<Value>) -> Value {
+    record(&format!("r{id}"), fields)
+}
+
 /// Returns the field of a map from field IDs to a statistic.
 fn statistic(id: i32, name: &str, key_id: i32, value_type: &str) -> Value {
     let pair = vec![required(key_id, "key", "int"), required(key_id + 1, "value", value_type)];
@@ -101,7 +106,7 @@ pub(super) fn encode_manifest(
         required(134, "content", "int"),
         required(100, "file_path", "string"),
         required(101, "file_format", "string"),
-        required(102, "partition", record("r102", layout.partition_fields.iter().map(describe_partition_field).collect())),
+        required(102, "partition", nested_record(102, layout.partition_fields.iter().map(describe_partition_field).collect())),
         required(103, "record_count", "long"),
         required(104, "file_size_in_bytes", "long"),
         statistic(108, "column_sizes", 117, "long"),
@@ -117,7 +122,7 @@ pub(super) fn encode_manifest(
         optional(1, "snapshot_id", "long"),
         optional(3, "sequence_number", "long"),
         optional(4, "file_sequence_number", "long"),
-        required(2, "data_file", record("r2", data_file)),
+        required(2, "data_file", nested_record(2, data_file)),
     ];
     let content = encode_file(&record("manifest_entry", fields), properties, entries, |encoder, (status, entry)| {
         encoder.long(*status as i64);
@@ -260,7 +265,7 @@ pub(super) fn encode_manifest_list(properties: &[(&str, String)], manifests: &[(
         required(512, "added_rows_count", "long"),
         required(513, "existing_rows_count", "long"),
         required(514, "deleted_rows_count", "long"),
-        optional(507, "partitions", json!({"type": "array", "items": record("r508", range), "element-id": 508})),
+        optional(507, "partitions", json!({"type": "array", "items": nested_record(508, range), "element-id": 508})),
     ];
     encode_file(&record("manifest_file", fields), properties, manifests, |encoder, (manifest, summary)| {
         encoder.bytes(manifest.path.as_bytes());
