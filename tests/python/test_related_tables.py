@@ -1,10 +1,12 @@
 """`sheaf init` on related tables: links, generated features and the other guesses."""
 
+import datetime
 import json
 import re
 
 import numpy as np
 import pandas as pd
+import requests
 import yaml
 from program import Case
 
@@ -78,6 +80,17 @@ class Shop(Proposals):
         result = self.ask("run shop/job.yaml --set train.trees=40")
         self.assertGreater(result["metrics"]["test"]["auc"], 0.88)
 
+    def test_rows_without_a_target_are_scored_but_not_trained_on(self):
+        labels = self.tables["labels"][::5].astype({"left": "Int64"})
+        labels.iloc[:10, -1] = None
+        text = self.propose("gaps", "left", **self.tables | {"labels": labels})
+        self.assertIn("point_in_time", text)
+        self.assertEqual(self.ask("run gaps/job.yaml --set train.trees=5")["rows"]["prepared"], len(labels) - 10)
+        with self.served("labels@latest") as url:
+            rows = [{"customer_id": 7, "day": "2025-09-01T00:00:00"}]
+            answer = requests.post(f"{url}/invocations", json=rows, timeout=120).json()
+        self.assertGreater(answer["predictions"][0]["probability"], 0, answer)
+
     def test_no_feature_reads_the_future(self):
         cutoff = START + pd.Timedelta(days=250)
         orders, reviews = self.tables["orders"].copy(), self.tables["reviews"].copy()
@@ -117,6 +130,34 @@ class Guesses(Proposals):
         bills = pd.DataFrame({"visit_id": range(300), "sent": times + pd.Timedelta(hours=2)})
         bills["total"] = visits["y"] + random.normal(0, 0.2, 300)
         self.assertIn("bills.parquet is not used", self.propose("later", "y", visits=visits, bills=bills))
+
+    def test_dates_nulls_and_placeholders_among_the_times_do_not_reveal_the_future(self):
+        random = np.random.default_rng(5)
+        times = pd.Series(START + pd.to_timedelta(random.integers(100, 400, 400), "D") + pd.Timedelta(hours=9))
+        labels = pd.DataFrame(
+            {"customer_id": range(400), "at": times, "x": random.random(400), "y": random.random(400)}
+        )
+        orders = pd.DataFrame({"order_id": range(800), "customer_id": np.arange(800) // 2})
+        known = orders.merge(labels)
+        orders["placed"] = known["at"] - pd.Timedelta(days=30)
+        hints = known[["order_id", "customer_id"]].assign(hint=known["y"] + random.normal(0, 0.2, 800))
+        by_order, by_customer = hints.drop(columns="customer_id"), hints.drop(columns="order_id")
+        later = known["at"] + pd.Timedelta(days=10)
+        placeholder = pd.Series([datetime.date.max, *later.dt.date[1:]])
+        for name, tables in {
+            "same_day": {"orders": orders, "hints": by_order.assign(written=known["at"].dt.date)},
+            "null": {"orders": orders, "hints": by_order.assign(written=later.mask(known["y"] > 0.8))},
+            "lookup": {"hints": by_customer.assign(written=later.mask(later.index == 0))[::2]},
+            "placeholder": {"hints": by_customer.assign(written=placeholder)},
+            "null_label": {
+                "labels": labels.assign(at=times.mask(times.index == 0)),
+                "hints": by_customer.assign(on=later),
+            },
+        }.items():
+            with self.subTest(name):
+                self.assertIn("hints.parquet is not used", self.propose(name, "y", **{"labels": labels} | tables))
+        tickets = by_customer.assign(opened=orders["placed"], closed=later)[::2]
+        self.assertIn("`closed` may be later", self.propose("closed", "y", labels=labels, tickets=tickets))
 
     def test_series_become_a_forecast(self):
         weeks = pd.DataFrame({"week": pd.date_range("2024-01-01", periods=60, freq="7D").date})

@@ -42,12 +42,16 @@ pub(super) struct FeatureSource<'a> {
 }
 
 /// Returns the three longest windows that fit three times into the events' period, and all history.
-fn choose_windows(time: &JoinedColumn) -> Vec<&'static str> {
+fn choose_windows(time: &JoinedColumn, has_dates: bool) -> Vec<&'static str> {
     let span = summarize_days(&time.profile).map_or(0.0, |[min, _, max]| max - min);
-    let shortest = if time.profile.data_type == "date" { 1.0 } else { 0.0 };
+    let shortest = if has_dates { 1.0 } else { 0.0 };
     let fitting: Vec<&str> =
         WINDOWS.iter().filter(|(_, days)| (shortest..=span / 3.0).contains(days)).map(|(name, _)| *name).collect();
     [&fitting[fitting.len().saturating_sub(3)..], &["all"]].concat()
+}
+
+fn is_date(time: &JoinedColumn) -> bool {
+    time.profile.data_type == "date"
 }
 
 /// Returns whether a column has calendar years, whose aggregates only say what time it is.
@@ -59,7 +63,8 @@ fn is_year(column: &ColumnProfile) -> bool {
 impl<'a> FeatureSource<'a> {
     /// Lists the candidates, the most promising first, until there are `budget` features.
     pub(super) fn new(table: RelatedTable<'a>, row_time: Option<&JoinedColumn>, budget: usize) -> Self {
-        let windows = table.rows.times.last().filter(|_| row_time.is_some()).map(choose_windows).unwrap_or_default();
+        let (time, has_dates) = (table.rows.times.last().filter(|_| row_time.is_some()), table.rows.times.iter().any(is_date));
+        let windows = time.map(|time| choose_windows(time, has_dates)).unwrap_or_default();
         let is_timed = !windows.is_empty();
         // A category without a value in the training rows is an error.
         let find_days = |time: Option<&JoinedColumn>| summarize_days(&time?.profile);
@@ -169,8 +174,16 @@ impl<'a> FeatureSource<'a> {
         let mut items = vec![rows.select(&self.table.key)];
         let mut lines = rows.list_from_lines();
         if self.is_timed() {
-            let times: Vec<String> = rows.times.iter().map(|time| rows.qualify(time)).collect();
+            // A date is known at the end of its day, but would be converted to its start.
+            let convert = |time: &JoinedColumn| match rows.times.iter().any(is_date) && !is_date(time) {
+                true => format!("CAST({} AS DATE)", rows.qualify(time)),
+                false => rows.qualify(time),
+            };
+            let times: Vec<String> = rows.times.iter().map(convert).collect();
             let time = if let [only] = &times[..] { only.clone() } else { format!("greatest({})", times.join(", ")) };
+            // `greatest` skips nulls.
+            let present: Vec<String> = rows.times.iter().map(|time| format!("{} IS NOT NULL", rows.qualify(time))).collect();
+            lines.extend((present.len() > 1).then(|| format!("WHERE {}", present.join(" AND "))));
             items.push(format!("{time} AS {EVENT_TIME}"));
             items.extend(self.list_columns().iter().map(|column| rows.select(column)));
             return (lines.len() > 1).then_some((items, lines));

@@ -5,15 +5,16 @@
 use std::collections::BTreeSet;
 
 use sheaf_errors::ExecutionError;
-use sheaf_job_spec::column_analysis::{ColumnKind, classify};
 use sheaf_learn_statistics::profile::ColumnProfile;
 use sheaf_table_spec::quote_identifier;
 
 use super::links::{Link, LinkFinder};
-use super::tables::{SourceTable, is_birth_date, summarize_days};
+use super::tables::{SourceTable, is_event_time, summarize_days};
 
 /// The fraction of rows that must have a match for them to take the time of a lookup table.
 const MIN_TIMED: f64 = 0.95;
+/// A time that is null in more rows of a lookup table, such as a date of death, does not say when they arose.
+const MAX_UNTIMED_LOOKUPS: f64 = 0.5;
 /// Parts of the names of times that are known in advance.
 const PLAN_WORDS: [&str; 8] = ["due", "limit", "deadline", "estimat", "expect", "expir", "planned", "scheduled"];
 /// A join of two related tables may have this many times the rows of the larger one.
@@ -46,6 +47,8 @@ pub(super) struct JoinedTable<'a> {
     pub(super) columns: Vec<JoinedColumn>,
     /// The columns whose latest value is the time at which a row became known.
     pub(super) times: Vec<JoinedColumn>,
+    /// The tables and names of the time columns that are left out.
+    pub(super) omitted_times: Vec<(usize, String)>,
 }
 
 /// A table that has any number of rows for each row with the target.
@@ -58,12 +61,21 @@ pub(super) struct RelatedTable<'a> {
     pub(super) row_key: JoinedColumn,
 }
 
+impl RelatedTable<'_> {
+    /// Returns whether this table and the rows have times that cannot be compared, so that its aggregates would read the future.
+    pub(super) fn has_unusable_times(&self, rows: &JoinedTable<'_>) -> bool {
+        let has_times = |table: usize| rows.tables[table].columns.iter().any(is_event_time);
+        let has_own_time = self.rows.time_in(self.subject).is_some();
+        has_times(self.subject) && if rows.times.is_empty() { has_times(rows.base) } else { !has_own_time }
+    }
+}
+
 impl<'a> JoinedTable<'a> {
     fn new(tables: &'a [SourceTable], base: usize, time: Option<&ColumnProfile>) -> Self {
         let to_column =
             |column: &ColumnProfile| JoinedColumn { table: base, source: column.name.clone(), profile: column.clone() };
         let columns = tables[base].columns.iter().map(to_column).collect();
-        Self { tables, base, joins: Vec::new(), columns, times: Vec::from_iter(time.map(to_column)) }
+        Self { tables, base, joins: Vec::new(), columns, times: Vec::from_iter(time.map(to_column)), omitted_times: Vec::new() }
     }
 
     /// Returns the tables, with the base table first.
@@ -87,12 +99,11 @@ impl<'a> JoinedTable<'a> {
 
     fn add_join(&mut self, join: Join) {
         let table = &self.tables[join.table];
-        let first_time = table.list_times(0.0).next().map(|column| &column.name);
+        let first_time = table.list_times(MAX_UNTIMED_LOOKUPS).next().map(|column| &column.name);
         for column in table.columns.iter().filter(|column| join.link.keys.iter().all(|(_, key)| *key != column.name)) {
             // Other times, such as that of a customer's last visit, may lie in a row's future.
-            let is_other_time =
-                classify(column) == ColumnKind::Time && Some(&column.name) != first_time && !is_birth_date(&column.name);
-            if is_other_time && join.link.is_lookup && !self.times.is_empty() {
+            if is_event_time(column) && Some(&column.name) != first_time && join.link.is_lookup && !self.times.is_empty() {
+                self.omitted_times.push((join.table, column.name.clone()));
                 continue;
             }
             let mut profile = column.clone();
@@ -119,7 +130,8 @@ impl<'a> JoinedTable<'a> {
             if self.list_tables().contains(&table) {
                 continue;
             }
-            let time = self.tables[table].list_times(0.0).next().map(|column| column.name.as_str());
+            let time = self.tables[table].list_times(MAX_UNTIMED_LOOKUPS).next();
+            let (is_complete, time) = (time.is_some_and(|time| time.missing == 0), time.map(|time| time.name.as_str()));
             let Some(mut link) = finder.find(from, table, self.time_in(from).zip(time)).await? else { continue };
             // Where the times could not be compared, `point_in_time` does so for each row.
             link.is_lookup &= time.is_none() || self.times.is_empty() || self.time_in(from).is_some();
@@ -128,7 +140,7 @@ impl<'a> JoinedTable<'a> {
                 continue;
             }
             let gives_time = self.times.is_empty() && link.matched_fraction >= if is_event { MIN_TIMED } else { 1.0 };
-            let gives_time = gives_time && (is_event || link.is_own_key);
+            let gives_time = gives_time && (is_event || (link.is_own_key && is_complete));
             self.add_join(Join { from, table, link });
             self.times.extend(time.filter(|_| gives_time).and_then(|time| self.find_column(table, time).cloned()));
         }
@@ -186,7 +198,9 @@ fn find_event_time<'t>(table: &'t SourceTable, rows: &JoinedTable<'_>) -> Option
     let has_actual = table.list_times(1.0 - MIN_TIMED).any(|column| !is_planned(&column));
     let times = || table.list_times(1.0 - MIN_TIMED).filter(|column| !(has_actual && is_planned(column)));
     let namesake = times().find(|column| rows.times.iter().any(|time| time.source == column.name));
-    namesake.or_else(|| times().max_by(|a, b| mean(a).total_cmp(&mean(b))))
+    // An event without a time is ignored, so an incomplete column is safer than none.
+    let most_complete = || table.list_times(1.0).min_by_key(|column| column.missing);
+    namesake.or_else(|| times().max_by(|a, b| mean(a).total_cmp(&mean(b)))).or_else(most_complete)
 }
 
 /// Returns the main table with its lookups, and the related tables.

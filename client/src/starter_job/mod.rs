@@ -40,6 +40,8 @@ pub struct StarterJob<'a> {
     sources: Vec<FeatureSource<'a>>,
     /// The tables that have a link, whether or not a feature of theirs was kept.
     linked: BTreeSet<usize>,
+    /// The tables whose times cannot be compared with those of the rows.
+    unordered: BTreeSet<usize>,
     roles: ColumnRoles,
 }
 
@@ -67,6 +69,8 @@ impl<'a> StarterJob<'a> {
     ) -> Result<Self, ExecutionError> {
         let (rows, related) = Box::pin(joins::plan_joins(&LinkFinder { reader, tables, target: &target.name }, main)).await?;
         let linked = related.iter().flat_map(|table| table.rows.list_tables()).collect();
+        let (unordered, related): (Vec<_>, Vec<_>) = related.into_iter().partition(|table| table.has_unusable_times(&rows));
+        let unordered = unordered.iter().map(|table| table.subject).collect();
         let share = CANDIDATES_PER_FEATURE * budget / related.len().max(1);
         let related = related.into_iter().filter(|_| budget > 0);
         let sources: Vec<_> = related.map(|table| FeatureSource::new(table, rows.times.first(), share)).collect();
@@ -84,7 +88,7 @@ impl<'a> StarterJob<'a> {
             sources.iter().map(FeatureSource::row_key).max_by_key(|key| key.profile.distinct),
         )
         .await?;
-        Ok(Self { rows, sources, linked, roles })
+        Ok(Self { rows, sources, linked, unordered, roles })
     }
 
     /// Returns the number of generated features.
@@ -133,8 +137,8 @@ impl<'a> StarterJob<'a> {
 
     /// Returns the entries of the files in `tables`.
     fn render_files(&self) -> String {
-        let timed = self.sources.iter().filter(|source| source.is_timed()).map(FeatureSource::needed_rows);
-        let mut times: Vec<_> = timed.flat_map(|events| events.times).collect();
+        let events: Vec<_> = self.sources.iter().filter(|source| source.is_timed()).map(FeatureSource::needed_rows).collect();
+        let mut times: Vec<_> = events.iter().flat_map(|events| events.times.iter().cloned()).collect();
         if !times.is_empty() {
             times.extend(self.rows.times.iter().cloned());
         }
@@ -143,12 +147,21 @@ impl<'a> StarterJob<'a> {
         for (index, table) in self.rows.tables.iter().enumerate() {
             let time = times.iter().find(|time| time.table == index).map(|time| time.source.as_str());
             let entry = format!("{}: {}", table.name(), table.to_yaml(time));
-            let size = format!("{} rows, {} columns", table.rows, table.columns.len() + table.other_columns.len());
+            let mut size = format!("{} rows, {} columns", table.rows, table.columns.len() + table.other_columns.len());
+            let joined = std::iter::once(&self.rows).chain(&events);
+            if let Some((_, name)) = joined.flat_map(|rows| &rows.omitted_times).find(|(table, _)| *table == index) {
+                size +=
+                    &format!("; `{name}` may be later than a row and is left out, so check that the others precede the target");
+            }
             out += &match (used.contains(&index), self.linked.contains(&index)) {
                 (true, _) if time.is_some() => {
                     commented(&format!("  {entry}"), &format!("{size}; a guess: `time` is when a row became known"))
                 }
                 (true, _) => commented(&format!("  {entry}"), &size),
+                (false, true) if self.unordered.contains(&index) => {
+                    let cause = format!("the time of `{}` has nulls, or a time is beyond 2261", self.main().name());
+                    commented("  ", &format!("{entry} is not used, as its features could read the future: {cause}"))
+                }
                 (false, true) => commented("  ", &format!("{entry} is not used: none of its features helped")),
                 (false, false) => {
                     commented("  ", &format!("{entry} is not used: it has no key within two links, or no other columns"))
@@ -194,9 +207,9 @@ impl<'a> StarterJob<'a> {
         }
         let target = &self.roles.target;
         // In a forecast, the rows without a target are the future.
-        let mut filters = Vec::from_iter(
-            (target.missing > 0 && !self.roles.is_forecast()).then(|| format!("{} IS NOT NULL", qualify(&target.name))),
-        );
+        let has_unlabeled_rows = target.missing > 0 && !self.roles.is_forecast();
+        let mut filters =
+            Vec::from_iter((has_unlabeled_rows && timed.is_empty()).then(|| format!("{} IS NOT NULL", qualify(&target.name))));
         let entity = self.sources.iter().map(FeatureSource::row_key).max_by_key(|key| key.profile.distinct);
         if let Some((fraction, entity)) = sample.zip(entity) {
             let draw = |seed: usize, is_per_entity: bool| {
@@ -235,6 +248,9 @@ impl<'a> StarterJob<'a> {
             out += &format!("  {}:\n", source.name());
             out.extend(source.list_settings(by).iter().map(|line| format!("    {line}\n")));
         }
-        out + "prepare: SELECT * FROM history\n"
+        // Scoring drops a filter on the target only after the windows of `point_in_time`.
+        let mut query = vec!["SELECT * FROM history".to_owned()];
+        query.extend(has_unlabeled_rows.then(|| format!("WHERE {} IS NOT NULL", quote_identifier(&target.name))));
+        out + &format!("prepare: {}\n", yaml_sql(&query, 0))
     }
 }

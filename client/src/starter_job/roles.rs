@@ -324,14 +324,14 @@ impl ColumnRoles {
         let task = self.task;
         if self.has_only_text {
             let algorithm = match task {
-                "binary" => "logistic_regression",
-                "multiclass" => "logistic_regression, task: multiclass",
-                _ => "linear_regression",
+                "binary" => "algorithm: logistic_regression",
+                "multiclass" => "algorithm: logistic_regression, task: multiclass",
+                _ => "algorithm: linear_regression",
             };
             // The penalty is per row, so `1 / rows` approximates scikit-learn's default.
             return out
                 + &format!(
-                    "split: {{by: random, test: 0.2}}\ntrain: {{algorithm: {algorithm}, l2: {:.0e}}}\n",
+                    "split: {{by: random, test: 0.2}}\ntrain: {{{algorithm}, l2: {:.0e}}}\n",
                     1.0 / self.rows.max(1) as f64
                 );
         }

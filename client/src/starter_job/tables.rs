@@ -194,10 +194,10 @@ pub(super) fn summarize_days(column: &ColumnProfile) -> Option<[f64; 3]> {
     days.iter().all(|day| day.abs() < MAX_DAYS).then_some(days)
 }
 
-/// Returns whether a time column describes a person, rather than when its row arose.
-pub(super) fn is_birth_date(name: &str) -> bool {
-    let name = name.to_lowercase();
-    name.contains("birth") || ["dob", "born"].contains(&name.as_str())
+/// Returns whether a column has times, other than dates of birth.
+pub(super) fn is_event_time(column: &ColumnProfile) -> bool {
+    let name = column.name.to_lowercase();
+    classify(column) == ColumnKind::Time && !name.contains("birth") && !["dob", "born"].contains(&name.as_str())
 }
 
 impl SourceTable {
@@ -209,9 +209,7 @@ impl SourceTable {
     /// Returns the columns that could say when a row arose. They have at most this fraction of missing values.
     pub(super) fn list_times(&self, missing_fraction: f64) -> impl Iterator<Item = &ColumnProfile> {
         let is_complete = move |column: &ColumnProfile| column.missing as f64 <= missing_fraction * column.rows as f64;
-        self.columns
-            .iter()
-            .filter(move |column| is_complete(column) && summarize_days(column).is_some() && !is_birth_date(&column.name))
+        self.columns.iter().filter(move |column| is_complete(column) && summarize_days(column).is_some() && is_event_time(column))
     }
 
     /// Returns a column whose name recurs among its values, which suggests that the file has no header.
