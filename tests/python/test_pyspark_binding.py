@@ -62,6 +62,10 @@ class Binding(SessionCase):
         for frame in (rows.where(is_odd("id")), rows.mapInPandas(keep_odd, "id long")):
             self.assertEqual(frame.take(2), [(9999,), (10_001,)])
 
+    def test_barrier_mode_warns_that_it_has_no_effect(self):
+        with self.assertWarnsRegex(UserWarning, "barrier=True has no effect"):
+            self.assertEqual(self.spark.range(3).mapInPandas(lambda rows: rows, "id long", barrier=True).count(), 3)
+
     def test_an_error_in_a_preview_names_its_column(self):
         rows = self.spark.range(1).withColumn("a", F.array("id")).withColumn("b", F.upper("a"))
         self.assertRaisesRegex(AnalysisException, "in `b`", rows.first)

@@ -149,9 +149,10 @@ struct PhaseState {
 }
 
 impl PhaseState {
-    /// Returns the total number of rows processed, counting each step as one pass over the data.
+    /// Returns the total number of rows processed, counting each epoch, or else each step, as one pass over the data.
     fn rows_processed(&self) -> u64 {
-        self.rows.saturating_mul(self.step.map_or(1, |(step, _)| step.max(1)))
+        let epochs = self.rounds.filter(|(_, unit)| *unit == "epochs").map(|(epochs, _)| epochs);
+        self.rows.saturating_mul(epochs.unwrap_or_else(|| self.step.map_or(1, |(step, _)| step.max(1))))
     }
 }
 
@@ -430,6 +431,12 @@ mod tests {
         assert_eq!(bar_line(&phase("plan", "shards"), &unknown, 1.5, 60), "plan          1.5 s");
         let running = running_line(&phase("train", "shards"), &state, 2.0);
         assert_eq!(running, "train: step 12, loss 0.01230, 6.0 steps/s, 4,800,000 rows/s, 2 workers");
+    }
+
+    #[test]
+    fn steps_on_batches_are_not_passes_over_the_rows() {
+        let state = PhaseState { rows: 1000, step: Some((500, 0.5)), rounds: Some((2, "epochs")), ..PhaseState::default() };
+        assert!(finished_line(&phase("train", "shards"), &state, 4.0).ends_with(", 500 rows/s"));
     }
 
     #[test]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import uuid
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -229,6 +230,11 @@ class Session(Context):
         call = proto.Expression.UnresolvedFunction(function_name=node.function_name, arguments=node.arguments)
         return _projections.select(self, _projections.make_single_row(), [proto.Expression(unresolved_function=call)])
 
+    def _map_partitions(self, node: proto.MapPartitions) -> Frame:
+        if node.is_barrier:
+            warnings.warn("barrier=True has no effect: tasks start and are retried one by one", stacklevel=1)
+        return Udf(self.engine, node.func).map_batches(self.plan(node.input))
+
     def _map_groups(self, node: proto.GroupMap) -> Frame:
         scope = Translator(self, self.plan(node.input))
         groups = [replace(column, sql=scope.compute(column.sql)) for column in scope.outputs(node.grouping_expressions)]
@@ -261,7 +267,7 @@ _RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
     "join": _joins.join,
     "limit": lambda session, node: session.engine.limit(session.plan(node.input), node.limit),
     "local_relation": lambda session, node: session._load_rows([node.data], node.schema),
-    "map_partitions": lambda session, node: Udf(session.engine, node.func).map_batches(session.plan(node.input)),
+    "map_partitions": Session._map_partitions,
     "ml_relation": lambda session, node: session.ml.relation(node),
     "offset": lambda session, node: _rows.offset(session.plan(node.input), node.offset),
     "project": _projections.project,

@@ -61,6 +61,11 @@ class Habits(unittest.TestCase):
                 self.assertEqual((recovered.file, recovered.logged), (training.file, training.logged))
         self.assert_warns(training, "^Sheaf does not call `train_dataloader`.*$")
 
+    def test_layers_that_start_in_evaluation_mode_stay_in_it_with_a_warning(self):
+        training, _ = self.follow(define(extend=lambda self: self.net.eval()))
+        self.assert_warns(training, "layers start in evaluation mode")
+        self.assertNotIn("evaluation mode", str(SimulatedTraining(define()).warnings))
+
     def test_a_module_without_forward_skips_a_batch_and_stops_itself(self):
         training, peer = self.follow("torch_habits:Skipping")
         self.assertEqual(training.steps, 4)

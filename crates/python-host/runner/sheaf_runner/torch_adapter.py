@@ -99,6 +99,11 @@ class TorchAdapter(NetworkAdapter):
             module.train()
         for layer in fixed_layers:
             layer.training = False
+        if fixed_layers and not self.is_trained:
+            self.warnings.append(
+                f"{len(fixed_layers)} layers start in evaluation mode, as those of `from_pretrained` do, and so train "
+                "without dropout; call `.train()` on them in the constructor unless that is intended"
+            )
         named = dict(module.named_parameters(remove_duplicate=False))
         for name in self.select_frozen(named, "."):
             named[name].requires_grad_(False)
