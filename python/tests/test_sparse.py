@@ -132,5 +132,4 @@ class Jobs(program.Case):
         np.testing.assert_array_equal([row["probability"] for row in answer["predictions"]], scored[:20])
 
         frame.assign(length=1.5).to_parquet(self.folder / "words.parquet")
-        error = self.sheaf("run words.yaml --workers 1", codes=(2,)).stderr.decode()
-        self.assertIn("feature `x` is sparse and feature `length` is not", " ".join(error.split()))
+        self.assertGreater(self.ask("run words.yaml --workers 1")["metrics"]["train"]["auc"], 0.9)

@@ -29,6 +29,7 @@ class InnerHoldout(Case):
         )
         self.assertAlmostEqual(result["metrics"]["test"]["interval_coverage"], 0.9, delta=0.07)
         self.assertEqual(self.ask("run bands.yaml --workers 3")["model"]["sha256"], result["model"]["sha256"])
+        self.assertTrue(self.ask("models reproduce bands@1")["same"])
 
     def test_a_feature_that_leaves_its_training_range_is_named(self):
         rows = generate_days(1).assign(serial=np.arange(2000) * 1.5)
@@ -53,6 +54,15 @@ class Entities(Case):
 
         warnings = self.train("random", rows.drop(columns="part"), split={"test": 0.3}, **sections)["warnings"]
         self.assertTrue(any("`owner` that occurs in training" in warning for warning in warnings), warnings)
+
+    def test_copies_are_reported_unless_few_combinations_of_values_explain_them(self):
+        random = np.random.default_rng(3)
+        sections = {"columns": {"target": "y", "key": "id"}, "split": {"test": 0.3}, "train": BOOSTING}
+        for name, x in {"copies": random.normal(size=(700, 2)), "chance": random.integers(0, 25, (700, 2))}.items():
+            rows = pd.DataFrame(x, columns=["a", "b"]).drop_duplicates()
+            rows = pd.concat([rows.assign(y=random.normal(size=len(rows)))] * 2, ignore_index=True)
+            warnings = self.train(name, rows.assign(id=rows.index), **sections)["warnings"]
+            self.assertEqual("are copies of training rows" in str(warnings), name == "copies", warnings)
 
     def test_new_products_are_predicted_from_their_attributes(self):
         random = np.random.default_rng(2)

@@ -203,15 +203,15 @@ fn run_customer_job(sections: &str) -> (Vec<String>, String) {
 }
 
 #[test]
-fn run_warns_about_group_leakage_and_target_leakage() {
+fn run_warns_about_target_leakage_but_not_about_the_name_of_a_column() {
     let (warnings, _) = run_customer_job(
         "columns: {key: id, target: returned, ignore: customer_id}\nsplit: {by: random, test: 0.3}\n\
          train: {algorithm: gradient_boosting, objective: binary, trees: 3}",
     );
-    assert!(warnings.len() == 2 && warnings.iter().all(|warning| warning.contains("sheaf data profile")), "{warnings:?}");
-    assert!(warnings[0].contains("{by: group, column: customer_id}"), "{warnings:?}");
+    // Customers recur in the test rows, but say nothing about the target.
+    assert!(warnings.len() == 1 && warnings[0].contains("sheaf data profile"), "{warnings:?}");
     assert!(
-        warnings[1].starts_with("possible target leakage: test.auc is 1.0000; most of the split gain comes from `refund`"),
+        warnings[0].starts_with("possible target leakage: test.auc is 1.0000; most of the split gain comes from `refund`"),
         "{warnings:?}"
     );
 }

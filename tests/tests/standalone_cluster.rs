@@ -104,7 +104,7 @@ fn check_listings(cluster: &TestCluster) {
     assert_eq!(jobs[1]["state"], "succeeded");
     assert!(jobs[1]["ended_ms"].as_u64() >= jobs[1]["started_ms"].as_u64(), "{jobs:#}");
     let phases: Vec<&str> = jobs[1]["phases"].as_array().unwrap().iter().map(|p| p["phase"].as_str().unwrap()).collect();
-    assert_eq!(phases, ["plan", "prepare", "profile", "fit features", "train", "evaluate", "publish"]);
+    assert_eq!(phases, ["plan", "prepare", "profile", "fit features", "train", "evaluate", "overlap", "publish"]);
     for (state, count) in [("succeeded", 2), ("running", 0)] {
         let listed = cluster.run(&["jobs", "list", "--state", state, "-o", "json"]).succeeded().json();
         assert_eq!(listed.as_array().unwrap().len(), count, "{state}");

@@ -4,11 +4,12 @@ use serde_json::json;
 use sheaf_data_features::encoding::EncodingSpec;
 use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_errors::ExecutionError;
-use sheaf_job_spec::column_analysis::may_identify_entities;
+use sheaf_job_spec::column_analysis::{ColumnKind, classify, may_identify_entities};
 use sheaf_job_spec::{Job, SplitSpec};
 use sheaf_learn::metrics::overlap::{self, LossSummary, OverlapGroups, OverlapOutput, OverlapSpec};
-use sheaf_learn::metrics::{LOG_LOSS, MetricsOutput, imbalance_robust_metrics};
+use sheaf_learn::metrics::{LOG_LOSS, MetricsOutput, RMSE, imbalance_robust_metrics};
 use sheaf_learn_core::shard::DataSplit;
+use sheaf_learn_statistics::profile::ColumnProfile;
 use sheaf_model_registry::job_result::SeenRows;
 use sheaf_model_spec::task::PredictionTask::{Binary, Multiclass, Regression};
 
@@ -21,6 +22,8 @@ use super::{JobDriver, model_analysis, profile};
 const MAX_ENTITIES: usize = 3;
 /// A value with more training rows than this, such as a shop or a common pattern, is expected in new rows too.
 const MAX_MATCHES: u64 = 50;
+/// With fewer combinations of values than this for each row, equal rows arise by chance.
+const MIN_COMBINATIONS_PER_ROW: f64 = 100.0;
 /// Seen rows are reported from this fraction of the held-out rows, if their loss is below this fraction of that of unseen ones.
 const MIN_SEEN_FRACTION: f64 = 0.1;
 const MAX_LOSS_RATIO: f64 = 0.75;
@@ -78,20 +81,29 @@ pub(super) async fn check_overlap(
 
     let names = std::iter::once(None).chain(entities.iter().map(|(feature, _)| Some(features[*feature].name.clone())));
     let to_metric = |losses: LossSummary| losses.mean().map(|loss| if task == Regression { loss.sqrt() } else { loss });
+    let inputs = report.profile.columns.iter().filter(|column| features.iter().any(|feature| feature.name == column.name));
+    let count_values = |column: &ColumnProfile| match classify(column) {
+        ColumnKind::FreeText => f64::INFINITY,
+        _ => column.distinct.max(1) as f64,
+    };
+    let combinations: f64 = inputs.map(count_values).product();
+    let copies_are_chance = combinations < MIN_COMBINATIONS_PER_ROW * data.dataset.rows() as f64;
     let mut sections = Vec::new();
     let mut warning = None;
     for (entity, groups) in names.zip(&output.groups) {
         let section = SeenRows {
             entity,
             split: split.name().to_owned(),
-            metric: if task == Regression { "rmse" } else { LOG_LOSS }.to_owned(),
+            metric: if task == Regression { RMSE } else { LOG_LOSS }.to_owned(),
             seen_rows: groups.seen.rows,
             seen: to_metric(groups.seen),
             unseen_rows: groups.unseen.rows,
             unseen: to_metric(groups.unseen),
             hidden: to_metric(groups.hidden),
         };
-        warning = warning.or_else(|| describe_leak(job, &section, groups));
+        if section.entity.is_some() || !copies_are_chance {
+            warning = warning.or_else(|| describe_leak(job, &section, groups));
+        }
         sections.push(section);
     }
     report.overlap = Some(sections);

@@ -54,11 +54,14 @@ pub(super) async fn run(
     let max_trees =
         adaptive_defaults.get(TREES).and_then(Value::as_u64).filter(|_| !search.0.train.as_ref().is_some_and(stops_early));
     let known_rows = (data, report.profile.columns.as_slice());
-    let inner =
+    let mut inner =
         Box::pin(inner_holdout::run(driver, &search.0, max_trees, known_rows, selection.pipeline.target.as_ref())).await?;
     if let Some((trees, train)) = inner.as_ref().and_then(|inner| inner.trees).zip(selection.job.0.train.as_mut()) {
         train.params.insert(TREES.to_owned(), json!(trees));
         adaptive_defaults.insert(TREES.to_owned(), json!(trees));
+        // The recorded job has this number of trees, and must reproduce the intervals.
+        let (job, target) = (&selection.job.0, selection.pipeline.target.as_ref());
+        inner = Box::pin(inner_holdout::run(driver, job, /* max_trees */ None, known_rows, target)).await?.or(inner);
     }
     let SelectedJob(job) = &selection.job;
     let Some(train) = &job.train else {

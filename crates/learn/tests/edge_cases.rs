@@ -261,6 +261,11 @@ fn variants(name: &str, schema: &EncodedSchema) -> Vec<Value> {
             };
             vec![assessment_for("binary"), assessment_for("regression")]
         }
+        "overlap" => {
+            let entities = Vec::from_iter(schema.features.len().checked_sub(1).map(|feature| (feature, 5_u64)));
+            let spec = |task| json!({"model": linear(task)["model"], "split": "test", "rows": 9, "held_out_rows": 3, "entities": entities});
+            ["regression", "binary"].map(spec).to_vec()
+        }
         "profile" => vec![json!({"draw": draw})],
         "predictions" => ["regression", "binary"].map(|task| json!({"model": linear(task)["model"], "draw": draw})).to_vec(),
         other => panic!("add test parameters for `{other}`"),

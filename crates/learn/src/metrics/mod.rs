@@ -60,7 +60,7 @@ pub use prediction_intervals::{INTERVAL_COVERAGE, INTERVAL_METRICS};
 pub use program::DEFAULT_PER_PASS;
 pub use program_builder::build;
 pub use registry::{
-    LOG_LOSS, UNIMPLEMENTED_METRICS, all_metrics, canonical_name, default_metric_names, find_negated_metric, metric_names,
+    LOG_LOSS, RMSE, UNIMPLEMENTED_METRICS, all_metrics, canonical_name, default_metric_names, find_negated_metric, metric_names,
     metrics_for_task, suggest_metrics,
 };
 

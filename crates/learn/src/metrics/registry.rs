@@ -19,6 +19,8 @@ use super::{learning_to_rank, losses};
 
 /// The name of the classification metric that is defined even if the rows have only one class.
 pub const LOG_LOSS: &str = "log_loss";
+/// The name of the root mean squared error.
+pub const RMSE: &str = "rmse";
 
 pub(super) const TOO_LARGE: &str = "the value is too large to represent";
 const OUTSIDE_DEVIANCE_DOMAIN: &str = "a target is negative, or a prediction is not positive";
@@ -58,7 +60,7 @@ const METRICS: &[MetricDefinition] = &[
     MetricDefinition { name: "lift@20", tasks: &[Binary, Anomaly], doc: "positive rate in the top k percent of rows by score, divided by the overall positive rate", computation: MetricComputation::Gains(GainsScan::lift::<20>), ..HIGHER_IS_BETTER },
     MetricDefinition { name: "lift@50", tasks: &[Binary, Anomaly], doc: "positive rate in the top k percent of rows by score, divided by the overall positive rate", computation: MetricComputation::Gains(GainsScan::lift::<50>), ..HIGHER_IS_BETTER },
 
-    MetricDefinition { name: "rmse", tasks: &[Regression], default_for: &[Regression], doc: "root mean squared error", aliases: &["root_mean_squared_error"], negated_aliases: &["neg_root_mean_squared_error"], computation: MetricComputation::Sums(MetricSums::root_mean_squared_error), ..LOWER_IS_BETTER },
+    MetricDefinition { name: RMSE, tasks: &[Regression], default_for: &[Regression], doc: "root mean squared error", aliases: &["root_mean_squared_error"], negated_aliases: &["neg_root_mean_squared_error"], computation: MetricComputation::Sums(MetricSums::root_mean_squared_error), ..LOWER_IS_BETTER },
     MetricDefinition { name: "mae", tasks: &[Regression], default_for: &[Regression], doc: "mean absolute error", aliases: &["mean_absolute_error", "l1"], negated_aliases: &["neg_mean_absolute_error"], computation: MetricComputation::Sums(MetricSums::mean_absolute_error), ..LOWER_IS_BETTER },
     MetricDefinition { name: "r2", tasks: &[Regression], default_for: &[Regression], doc: "coefficient of determination: 1 − Σ w·(y − f)² / Σ w·(y − ȳ)²", aliases: &["r2_score", "r_squared"], computation: MetricComputation::Sums(MetricSums::r2), ..HIGHER_IS_BETTER },
     MetricDefinition { name: "mse", tasks: &[Regression], doc: "mean squared error", aliases: &["mean_squared_error", "l2"], negated_aliases: &["neg_mean_squared_error"], computation: MetricComputation::Sums(MetricSums::mean_squared_error), ..LOWER_IS_BETTER },
