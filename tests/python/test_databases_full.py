@@ -15,7 +15,6 @@ from pathlib import Path
 from unittest import mock
 
 import deltalake
-import pyarrow.parquet as pq
 from database_case import GATED, DatabaseCase, write_sqlite
 from standing_cluster import list_descendants
 
@@ -180,6 +179,9 @@ class DailyScoring(unittest.TestCase):
             sheaf predict carrier@latest --table accounts=accounts.parquet --to raw
             echo '{version: 1, name: all, model: carrier@latest, predict: {to: all/}}' > all.yaml
             sheaf run all.yaml
+            for name in raw all; do sheaf sql 'SELECT * FROM t ORDER BY id' --table t=$name --to $name.csv; done
         """
         run(re.search("export.*\n", first_days)[0] + carried)
-        self.assertEqual(pq.read_table(folder / "raw").sort_by("id"), pq.read_table(folder / "all").sort_by("id"))
+        raw, scored = ((folder / name).read_text().splitlines() for name in ("raw.csv", "all.csv"))
+        self.assertGreater(len(raw), 390)
+        self.assertEqual(raw, scored)

@@ -123,6 +123,27 @@ class Guesses(Proposals):
         self.assertIn("unrelated.parquet is not used", text)
         self.assertGreater(self.ask("run costs/job.yaml --set train.trees=100")["metrics"]["test"]["r2"], 0.9)
 
+    def test_events_of_an_entity_with_two_ids(self):
+        random = np.random.default_rng(6)
+        accounts = pd.DataFrame([(b, a) for b in range(20) for a in range(30)], columns=["branch_id", "account_id"])
+        labels = accounts.assign(y=random.normal(size=600))
+        payments = labels.loc[labels.index.repeat(4)].rename(columns={"y": "amount"})
+        payments["amount"] += random.normal(0, 0.3, 2400)
+        days = START + pd.to_timedelta(random.integers(0, 100, 2400), "D") + pd.Timedelta(hours=1)
+        timed = {"labels": labels.assign(at=days[:600] + pd.Timedelta(days=100)), "payments": payments.assign(at=days)}
+        for name, tables in {"totals": {"labels": labels, "payments": payments}, "history": timed}.items():
+            with self.subTest(name):
+                self.propose(name, "y", **tables)
+                self.assertGreater(self.ask(f"run {name}/job.yaml --set train.trees=60")["metrics"]["test"]["r2"], 0.8)
+
+    def test_a_lookup_by_time_although_both_tables_number_their_sensors(self):
+        random = np.random.default_rng(7)
+        weather = pd.DataFrame({"at": pd.date_range(START, periods=300, freq="h"), "sun": random.random(300)})
+        power = weather.merge(pd.DataFrame({"sensor_id": range(3)}), how="cross").assign(a=1.5, b=2.5, c=3.5)
+        power["y"] = power.pop("sun") + random.normal(0, 0.1, 900)
+        text = self.propose("solar", "y", power=power, weather=weather.assign(sensor_id=99))
+        self.assertIn('LEFT JOIN "weather" ON "power"."at" = "weather"."at"', text)
+
     def test_a_single_row_that_arises_hours_later_is_not_joined(self):
         random = np.random.default_rng(4)
         times = START + pd.to_timedelta(np.arange(300), "D")

@@ -8,7 +8,7 @@ use sheaf_table_spec::{quote_identifier, quote_literal};
 
 use super::joins::{JoinedColumn, JoinedTable, RelatedTable};
 use super::tables::summarize_days;
-use super::yaml::{yaml_names, yaml_scalar};
+use super::yaml::yaml_names;
 
 /// The windows to choose from, with their lengths in days.
 const WINDOWS: [(&str, f64); 7] =
@@ -50,6 +50,10 @@ fn choose_windows(time: &JoinedColumn, has_dates: bool) -> Vec<&'static str> {
     [&fitting[fitting.len().saturating_sub(3)..], &["all"]].concat()
 }
 
+fn list_names(columns: &[JoinedColumn]) -> Vec<&String> {
+    columns.iter().map(|column| &column.profile.name).collect()
+}
+
 fn is_date(time: &JoinedColumn) -> bool {
     time.profile.data_type == "date"
 }
@@ -73,7 +77,7 @@ impl<'a> FeatureSource<'a> {
         let mut aggregates = vec![Aggregate { function: "count", column: None, value: None }];
         aggregates.extend(is_timed.then_some(Aggregate { function: "since", column: None, value: None }));
         for function in ["mean", "last", "sum", "max", "min", "distinct", "count"] {
-            for column in table.rows.columns.iter().filter(|column| column.profile.name != table.key.profile.name) {
+            for column in table.rows.columns.iter().filter(|column| !list_names(&table.key).contains(&&column.profile.name)) {
                 let profile = &column.profile;
                 let kind = classify(profile);
                 let is_code = is_named_like_id(&profile.name);
@@ -116,8 +120,13 @@ impl<'a> FeatureSource<'a> {
         !self.windows.is_empty()
     }
 
-    pub(super) fn row_key(&self) -> &JoinedColumn {
+    pub(super) fn row_key(&self) -> &[JoinedColumn] {
         &self.table.row_key
+    }
+
+    /// Returns the names of the rows' key columns, as a YAML value.
+    pub(super) fn format_row_key(&self) -> String {
+        yaml_names(list_names(self.row_key()))
     }
 
     /// Returns the columns that the aggregates read, besides the key and the time.
@@ -171,7 +180,7 @@ impl<'a> FeatureSource<'a> {
     /// Returns the select list and the other lines of the view, if the features need one.
     pub(super) fn to_view(&self) -> Option<(Vec<String>, Vec<String>)> {
         let rows = self.needed_rows();
-        let mut items = vec![rows.select(&self.table.key)];
+        let mut items: Vec<String> = self.table.key.iter().map(|column| rows.select(column)).collect();
         let mut lines = rows.list_from_lines();
         if self.is_timed() {
             // A date is known at the end of its day, but would be converted to its start.
@@ -198,21 +207,25 @@ impl<'a> FeatureSource<'a> {
             };
             items.push(format!("{call} AS {}", quote_identifier(&self.list_features(aggregate).concat())));
         }
-        lines.push(format!("GROUP BY {}", rows.qualify(&self.table.key)));
+        let key: Vec<String> = self.table.key.iter().map(|column| rows.qualify(column)).collect();
+        lines.push(format!("GROUP BY {}", key.join(", ")));
         Some((items, lines))
     }
 
     /// Returns the select item and the join that add the view with `GROUP BY` to the rows.
     pub(super) fn to_join(&self, rows: &JoinedTable<'_>) -> (String, String) {
-        let (name, key) = (quote_identifier(&self.name()), quote_identifier(&self.table.key.profile.name));
-        (format!("{name}.* EXCLUDE ({key})"), format!("LEFT JOIN {name} ON {} = {name}.{key}", rows.qualify(self.row_key())))
+        let name = quote_identifier(&self.name());
+        let key: Vec<String> = self.table.key.iter().map(|column| quote_identifier(&column.profile.name)).collect();
+        let conditions: Vec<String> =
+            self.row_key().iter().zip(&key).map(|(left, right)| format!("{} = {name}.{right}", rows.qualify(left))).collect();
+        (format!("{name}.* EXCLUDE ({})", key.join(", ")), format!("LEFT JOIN {name} ON {}", conditions.join(" AND ")))
     }
 
     /// Returns the lines of the table's entry in `point_in_time`, whose own key is `by`.
     pub(super) fn list_settings(&self, by: &str) -> Vec<String> {
-        let (row_key, key) = (&self.row_key().profile.name, &self.table.key.profile.name);
-        let mut lines = Vec::from_iter((row_key != by).then(|| format!("for: {}", yaml_scalar(row_key))));
-        lines.extend((key != row_key).then(|| format!("by: {}", yaml_scalar(key))));
+        let (row_key, key) = (self.format_row_key(), yaml_names(list_names(&self.table.key)));
+        let mut lines = Vec::from_iter((row_key != by).then(|| format!("for: {row_key}")));
+        lines.extend((key != row_key).then(|| format!("by: {key}")));
         lines.push(format!("windows: {}", yaml_names(&self.windows)));
         for same in self.aggregates.chunk_by(|a, b| a.function == b.function) {
             let columns: Vec<&String> =

@@ -56,9 +56,9 @@ pub(super) struct RelatedTable<'a> {
     /// The table that the features are named after.
     pub(super) subject: usize,
     pub(super) rows: JoinedTable<'a>,
-    /// Its key, and the column of the rows with the target that has the same values.
-    pub(super) key: JoinedColumn,
-    pub(super) row_key: JoinedColumn,
+    /// The columns of its key, and those of the rows with the target that have the same values.
+    pub(super) key: Vec<JoinedColumn>,
+    pub(super) row_key: Vec<JoinedColumn>,
 }
 
 impl RelatedTable<'_> {
@@ -232,10 +232,10 @@ pub(super) async fn plan_joins<'a>(
     let mut grandchildren = Vec::new();
     for Join { from, table, link } in children {
         let mut events = JoinedTable::new(tables, table, find_event_time(&tables[table], &rows));
-        let (row_key, key) = &link.keys[0];
-        let Some((row_key, key)) = rows.find_column(from, row_key).cloned().zip(events.find_column(table, key).cloned()) else {
-            continue;
+        let find_pair = |(row_key, key): &(String, String)| {
+            rows.find_column(from, row_key).cloned().zip(events.find_column(table, key).cloned())
         };
+        let Some((row_key, key)) = link.keys.iter().map(find_pair).collect::<Option<(Vec<_>, Vec<_>)>>() else { continue };
         let bare = events.clone();
         let others = events.add_lookups(finder, table, &used, true).await?;
         let is_small =

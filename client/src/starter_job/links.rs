@@ -87,8 +87,7 @@ impl LinkFinder<'_> {
         let is_key = |column: &ColumnProfile| is_nearly_unique(column) || may_identify_entities(column) || is_string(column);
         let entities =
             if ids.is_empty() { select(&|pair| !is_time(pair) && (is_key(pair.0) || is_key(pair.1))) } else { ids.clone() };
-        let is_calendar = |pair: &ColumnPair<'_>| ids.is_empty() && is_time(pair) && is_nearly_unique(pair.1);
-        let unique = entities.iter().copied().filter(|(_, right)| is_nearly_unique(right)).chain(select(&is_calendar));
+        let unique = entities.iter().copied().filter(|(_, right)| is_nearly_unique(right));
         let composite = [ids.clone(), select(&|pair| is_id(pair) || is_time(pair)), shared.clone()];
         let could_be_unique = |keys: &Vec<ColumnPair<'_>>| {
             let combinations: f64 = keys.iter().map(|(_, right)| right.distinct as f64).product();
@@ -96,15 +95,26 @@ impl LinkFinder<'_> {
         };
         let mut candidates: Vec<Vec<ColumnPair<'_>>> = unique.map(|pair| vec![pair]).collect();
         candidates.extend(composite.into_iter().filter(could_be_unique));
+        candidates.extend(select(&|pair| is_time(pair) && is_nearly_unique(pair.1)).into_iter().map(|pair| vec![pair]));
         candidates.dedup_by(|a, b| a.iter().map(|pair| &pair.0.name).eq(b.iter().map(|pair| &pair.0.name)));
         for keys in candidates {
-            let times = times.filter(|_| !keys.iter().any(is_time));
+            let has_time = keys.iter().any(is_time);
+            // Few rows may have a match, as with holidays, only if nothing else could be the key.
+            let may_be_sparse = keys.len() == 1 && (ids.is_empty() || !has_time);
+            let times = times.filter(|_| !has_time);
             if let Some(link) = self.confirm(from, to, &keys, times).await?
                 && link.is_lookup
-                && (keys.len() == 1 || link.matched_fraction >= MIN_MATCHED)
+                && (may_be_sparse || link.matched_fraction >= MIN_MATCHED)
             {
                 return Ok(Some(link));
             }
+        }
+        // An entity may have several IDs, as an account whose number is unique only in its branch.
+        if (2..=MAX_KEY_COLUMNS).contains(&ids.len())
+            && let Some(link) = self.confirm(from, to, &ids, times).await?
+            && link.matched_fraction >= MIN_MATCHED
+        {
+            return Ok(Some(link));
         }
         for pair in entities.into_iter().take(MAX_KEY_COLUMNS) {
             if let Some(link) = self.confirm(from, to, &[pair], times).await? {

@@ -85,7 +85,7 @@ impl<'a> StarterJob<'a> {
             &rows,
             &profile,
             (target, is_guess),
-            sources.iter().map(FeatureSource::row_key).max_by_key(|key| key.profile.distinct),
+            sources.iter().flat_map(FeatureSource::row_key).max_by_key(|key| key.profile.distinct),
         )
         .await?;
         Ok(Self { rows, sources, linked, unordered, roles })
@@ -210,7 +210,7 @@ impl<'a> StarterJob<'a> {
         let has_unlabeled_rows = target.missing > 0 && !self.roles.is_forecast();
         let mut filters =
             Vec::from_iter((has_unlabeled_rows && timed.is_empty()).then(|| format!("{} IS NOT NULL", qualify(&target.name))));
-        let entity = self.sources.iter().map(FeatureSource::row_key).max_by_key(|key| key.profile.distinct);
+        let entity = self.sources.iter().flat_map(FeatureSource::row_key).max_by_key(|key| key.profile.distinct);
         if let Some((fraction, entity)) = sample.zip(entity) {
             let draw = |seed: usize, is_per_entity: bool| {
                 let own =
@@ -241,9 +241,9 @@ impl<'a> StarterJob<'a> {
             }
             out += &format!("  {rows}:\n    time: {}\n    sql: {}\n", yaml_scalar(&time.profile.name), yaml_sql(&query, 4));
         }
-        let by = &first.row_key().profile.name;
+        let by = &first.format_row_key();
         out += &commented("point_in_time:", "generated features that helped on a sample; each reads only earlier events");
-        out += &format!("  rows: {rows}\n  by: {}\n", yaml_scalar(by));
+        out += &format!("  rows: {rows}\n  by: {by}\n");
         for source in timed {
             out += &format!("  {}:\n", source.name());
             out.extend(source.list_settings(by).iter().map(|line| format!("    {line}\n")));
