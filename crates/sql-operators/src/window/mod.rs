@@ -137,6 +137,9 @@ impl SlidingExec {
     }
 
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
+        if Arc::ptr_eq(input.properties(), self.input.properties()) {
+            return Ok(Self { input, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() });
+        }
         match Self::try_from_plan(&self.original_with_input(input)?) {
             Some(sliding) => Ok(match self.windows.marker_column {
                 Some(marker_index) => sliding.with_marker_column(marker_index),

@@ -48,7 +48,7 @@ impl SpillingMultiset {
         Ok(count)
     }
 
-    /// Changes the count of `item` by 1 or -1. Returns whether this added its first occurrence, or removed its last.
+    /// Changes the count of `item`. Returns whether this added its first occurrences, or removed its last.
     pub(super) fn toggles(&mut self, item: &[u8], change: i64) -> Result<bool> {
         Ok(self.add(item, change)? == change.max(0))
     }

@@ -271,8 +271,11 @@ impl RollingAggregate for DistinctFilter {
     }
 
     fn update(&mut self, side: FrameSide, rows: Range<usize>) -> Result<()> {
-        for (row, item, _) in self.pages[side as usize].items(rows) {
-            if self.values.toggles(item, side.sign())? {
+        let mut items = self.pages[side as usize].items(rows).peekable();
+        while let Some((row, item, _)) = items.next() {
+            // Neighboring rows often have the same value, as the lines of an order do.
+            let repeats = std::iter::from_fn(|| items.next_if(|next| next.1 == item)).count() as i64;
+            if self.values.toggles(item, (1 + repeats) * side.sign())? {
                 self.inner.update(side, row..row + 1)?;
             }
         }

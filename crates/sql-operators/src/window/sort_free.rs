@@ -13,13 +13,12 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::LexOrdering;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
-use datafusion::physical_plan::{
-    ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
-};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
 use sheaf_sql_core::unary;
 
@@ -54,8 +53,7 @@ struct SortFreeWindowExec {
 
 impl SortFreeWindowExec {
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        let mode = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-        let sort = Arc::clone(&self.sliding.input).replace_children(vec![Arc::clone(&input)], mode)?;
+        let sort = replace_children_if_necessary(Arc::clone(&self.sliding.input), vec![Arc::clone(&input)])?;
         Ok(Self { input, sliding: self.sliding.with_input(sort)?, spec: Arc::clone(&self.spec) })
     }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
@@ -20,9 +21,11 @@ use datafusion::common::{DFSchema, Result, internal_err};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::{SendableRecordBatchStream, SessionState, TaskContext};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Join, JoinType, LogicalPlan, TableScanBuilder, TableType};
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, reset_plan_states};
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, replace_children_if_necessary, reset_plan_states};
 use datafusion::physical_plan::memory::MemoryStream;
+use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, collect};
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
@@ -31,8 +34,13 @@ use sheaf_sql_core::traversal::PlanTraversal as _;
 use sheaf_sql_operators::rules;
 use sheaf_sql_spec::history::IS_ROW;
 
+/// The operators that share no state with their inputs. Each is a stage of its own, because resetting a whole plan for a request
+/// would derive the properties of all its columns again.
+const SEPARATE_OPERATORS: [&str; 5] =
+    ["ProjectionExec", "ArithmeticProjectionExec", "FilterExec", "SortFreeWindowExec", "SequentialUnionExec"];
+
 /// The rows of a request, followed by the results of its stages so far.
-struct StageResults(Vec<RecordBatch>);
+struct StageResults(Vec<Arc<RecordBatch>>);
 
 /// A table with one of the [`StageResults`].
 #[derive(Debug)]
@@ -131,7 +139,13 @@ impl ExecutionPlan for StageResultExec {
 
 enum Stage {
     Run(Arc<dyn ExecutionPlan>),
-    Constant(RecordBatch),
+    Constant(Arc<RecordBatch>),
+    /// Some expressions over an earlier result.
+    Project {
+        input: usize,
+        columns: Vec<Arc<dyn PhysicalExpr>>,
+        schema: SchemaRef,
+    },
     /// The rows of a table whose keys are those that some expressions have in an earlier result.
     Select {
         table: Box<IndexedRows>,
@@ -140,35 +154,47 @@ enum Stage {
     },
 }
 
+/// Rows in which those of a key are adjacent, so that a request reads little memory.
 struct IndexedRows {
     rows: RecordBatch,
     converter: RowConverter,
-    positions: HashMap<Box<[u8]>, Vec<u32>>,
+    positions: HashMap<Box<[u8]>, Range<u32>>,
 }
 
-fn evaluate_keys(keys: &[Arc<dyn PhysicalExpr>], rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
-    keys.iter().map(|key| key.evaluate(rows)?.into_array(rows.num_rows())).collect()
+fn evaluate_all(expressions: &[Arc<dyn PhysicalExpr>], rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
+    expressions.iter().map(|expression| expression.evaluate(rows)?.into_array(rows.num_rows())).collect()
 }
 
 impl IndexedRows {
     fn new(rows: RecordBatch, keys: &[Arc<dyn PhysicalExpr>]) -> Result<Self> {
-        let keys = evaluate_keys(keys, &rows)?;
+        let keys = evaluate_all(keys, &rows)?;
         let converter = RowConverter::new(keys.iter().map(|key| SortField::new(key.data_type().clone())).collect())?;
-        let mut positions: HashMap<Box<[u8]>, Vec<u32>> = HashMap::new();
+        let mut groups: HashMap<Box<[u8]>, Vec<u32>> = HashMap::new();
         for (key, row) in converter.convert_columns(&keys)?.iter().zip(0..) {
-            positions.entry(key.data().into()).or_default().push(row);
+            groups.entry(key.data().into()).or_default().push(row);
         }
-        Ok(Self { rows, converter, positions })
+        let mut groups = Vec::from_iter(groups);
+        groups.sort_unstable_by_key(|(_, group)| group[0]);
+        let (mut order, mut positions) = (Vec::with_capacity(rows.num_rows()), HashMap::with_capacity(groups.len()));
+        for (key, group) in groups {
+            let start = order.len() as u32;
+            order.extend(group);
+            positions.insert(key, start..order.len() as u32);
+        }
+        Ok(Self { rows: take_rows(&rows, &order.into())?, converter, positions })
     }
 
     fn select(&self, keys: &[ArrayRef]) -> Result<RecordBatch> {
         let keys = self.converter.convert_columns(keys)?;
-        let mut groups: Vec<&Vec<u32>> = keys.iter().filter_map(|key| self.positions.get(key.data())).collect();
-        groups.sort_unstable_by_key(|group| group[0]);
-        groups.dedup_by_key(|group| group[0]);
-        let positions = UInt32Array::from_iter_values(groups.into_iter().flatten().copied());
-        new_batch(self.rows.schema_ref(), take_arrays(self.rows.columns(), &positions, None)?, positions.len())
+        let mut groups: Vec<Range<u32>> = keys.iter().filter_map(|key| self.positions.get(key.data()).cloned()).collect();
+        groups.sort_unstable_by_key(|group| group.start);
+        groups.dedup();
+        take_rows(&self.rows, &UInt32Array::from_iter_values(groups.into_iter().flatten()))
     }
+}
+
+fn take_rows(rows: &RecordBatch, positions: &UInt32Array) -> Result<RecordBatch> {
+    new_batch(rows.schema_ref(), take_arrays(rows.columns(), positions, None)?, positions.len())
 }
 
 /// A planned query. It can be shared between threads.
@@ -194,20 +220,24 @@ impl RequestQuery {
 
     /// Returns the result for the rows of a request. This blocks.
     pub(super) fn run(&self, request: RecordBatch) -> Result<RecordBatch> {
-        let mut results = vec![request];
+        let mut results = vec![Arc::new(request)];
         for stage in &self.stages {
             results.push(match stage {
-                Stage::Constant(rows) => rows.clone(),
-                Stage::Select { table, input, keys } => table.select(&evaluate_keys(keys, &results[*input])?)?,
+                Stage::Constant(rows) => Arc::clone(rows),
+                Stage::Project { input, columns, schema } => {
+                    let rows = &results[*input];
+                    Arc::new(new_batch(schema, evaluate_all(columns, rows)?, rows.num_rows())?)
+                }
+                Stage::Select { table, input, keys } => Arc::new(table.select(&evaluate_all(keys, &results[*input])?)?),
                 Stage::Run(plan) => {
                     let config = self.context.session_config().clone().with_extension(Arc::new(StageResults(results.clone())));
                     let context = TaskContext::default().with_session_config(config).with_runtime(self.context.runtime_env());
                     let batches = futures::executor::block_on(collect(reset_plan_states(Arc::clone(plan))?, Arc::new(context)))?;
-                    concat_batches(&plan.schema(), &batches)?
+                    Arc::new(concat_batches(&plan.schema(), &batches)?)
                 }
             });
         }
-        Ok(results.swap_remove(self.stages.len()))
+        Ok(Arc::unwrap_or_clone(results.swap_remove(self.stages.len())))
     }
 
     async fn plan_physically(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
@@ -229,8 +259,37 @@ impl RequestQuery {
     }
 
     async fn add_run(&mut self, plan: &LogicalPlan) -> Result<LogicalPlan> {
-        let stage = Stage::Run(self.plan_physically(plan).await?);
+        let physical = self.plan_physically(plan).await?;
+        let stage = self.separate(physical)?;
         self.add_stage(stage, plan)
+    }
+
+    /// Returns the stage of a physical plan. Where possible, the inputs of its root become earlier stages.
+    fn separate(&mut self, plan: Arc<dyn ExecutionPlan>) -> Result<Stage> {
+        if let Some(read) = plan.downcast_ref::<StageResultExec>() {
+            let schema = plan.schema();
+            let columns = read.columns.iter().zip(schema.fields());
+            let columns = columns.map(|(index, field)| Arc::new(Column::new(field.name(), *index)) as _).collect();
+            return Ok(Stage::Project { input: read.index, columns, schema });
+        }
+        let is_single = |input: &&Arc<dyn ExecutionPlan>| input.properties().partitioning.partition_count() == 1;
+        if !SEPARATE_OPERATORS.contains(&plan.name()) || !plan.children().iter().all(is_single) {
+            return Ok(Stage::Run(plan));
+        }
+        let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
+        for input in plan.children() {
+            let stage = self.separate(Arc::clone(input))?;
+            self.stages.push(stage);
+            let (columns, properties) = ((0..input.schema().fields().len()).collect(), Arc::clone(input.properties()));
+            inputs.push(Arc::new(StageResultExec { index: self.stages.len(), columns, properties }));
+        }
+        Ok(match plan.downcast_ref::<ProjectionExec>() {
+            Some(projection) => {
+                let columns = projection.expr().iter().map(|column| Arc::clone(&column.expr)).collect();
+                Stage::Project { input: self.stages.len(), columns, schema: plan.schema() }
+            }
+            None => Stage::Run(replace_children_if_necessary(plan, inputs)?),
+        })
     }
 
     fn compile_keys(&self, keys: &[Expr], schema: &DFSchema) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
@@ -265,7 +324,7 @@ impl RequestQuery {
                         let table = Box::new(IndexedRows::new(rows, &self.compile_keys(&all_keys[index], input.schema())?)?);
                         Stage::Select { table, input: probe, keys }
                     }
-                    None => Stage::Constant(rows),
+                    None => Stage::Constant(Arc::new(rows)),
                 };
                 *input = self.add_stage(stage, input)?;
             }
