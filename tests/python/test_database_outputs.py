@@ -66,6 +66,8 @@ class Outputs(DatabaseCase):
         self.assert_refused("scores_score_check", "sink/scores", "SELECT 3 AS id, 10 AS score", "overwrite")
         self.assert_refused("has no column `other`", "sink/scores", "SELECT 3 AS other")
         self.assert_refused("holds integers", "sink/scores", "SELECT 3.5 AS id")
+        self.assert_refused("longer than the 63 bytes", f"sink/{'n' * 64}", "SELECT 3 AS id")
+        self.load(f"sink/{'n' * 63}", "SELECT 3 AS id")
         self.assert_refused('"writable": true', "crm/scores", "SELECT 3 AS id")
         self.assertEqual(self.execute(query), expected)
         self.load("sink/scores", "SELECT id + 1 AS id, score FROM t", "overwrite", t="connection://crm/scores")

@@ -21,6 +21,7 @@ use crate::{postgresql, sqlite};
 const COMMITS_TABLE: &str = "sheaf_commits";
 /// PostgreSQL's temporary table. COPY needs the exact types, and INSERT then converts them to those of the target.
 const STAGING_TABLE: &str = "sheaf_load";
+const MAX_NAME_BYTES: usize = 63;
 const BATCH_ROWS: usize = 65_536;
 
 /// A column of the rows.
@@ -47,6 +48,11 @@ pub fn load(session: &mut DatabaseSession, request: &LoadRequest, files: &InputF
                 session.driver
             )));
         }
+    }
+    // PostgreSQL would cut a longer name short, and so might mean another table.
+    let mut names = request.table.split('.').chain(request.columns.iter().map(|column| column.name.as_str()));
+    if let Some(name) = names.find(|name| !is_sqlite && name.len() > MAX_NAME_BYTES) {
+        return Err(ExtractError::Invalid(format!("`{name}` is longer than the {MAX_NAME_BYTES} bytes of a name in PostgreSQL")));
     }
     let columns = request.columns.iter().map(|column| {
         let map = if is_sqlite { map_to_sqlite } else { map_to_postgresql };
