@@ -120,8 +120,7 @@ pub enum CliCommand {
     #[command(
         after_help = "Examples:\n  sheaf init sales.csv --target price\n  sheaf init orders/ customers.parquet --target churned \
              --to churn.yaml\n\nSettings that were guessed from column names and values are marked in the file. The table \
-             with the most rows is the\ntraining table. Each other table is joined to it on a shared column that is unique \
-             in that other table."
+             with the target has the\ntraining rows. Other tables are joined to it, or aggregated for it."
     )]
     Init(InitArgs),
     /// Runs a job file on an embedded cluster (a coordinator and worker processes on this machine)

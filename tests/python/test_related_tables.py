@@ -169,6 +169,10 @@ class Guesses(Proposals):
             "same_day": {"orders": orders, "hints": by_order.assign(written=known["at"].dt.date)},
             "null": {"orders": orders, "hints": by_order.assign(written=later.mask(known["y"] > 0.8))},
             "lookup": {"hints": by_customer.assign(written=later.mask(later.index == 0))[::2]},
+            "null_label_lookup": {
+                "labels": labels.assign(at=times.mask(times.index == 0)),
+                "hints": by_customer.assign(on=later)[::2],
+            },
             "placeholder": {"hints": by_customer.assign(written=placeholder)},
             "null_label": {
                 "labels": labels.assign(at=times.mask(times.index == 0)),

@@ -135,6 +135,10 @@ impl<'a> JoinedTable<'a> {
             let Some(mut link) = finder.find(from, table, self.time_in(from).zip(time)).await? else { continue };
             // Where the times could not be compared, `point_in_time` does so for each row.
             link.is_lookup &= time.is_none() || self.times.is_empty() || self.time_in(from).is_some();
+            // Rows whose own time is incomplete or out of range cannot be compared at all.
+            let is_usual_time = |column: &ColumnProfile| is_event_time(column) && 2 * column.missing <= column.rows;
+            let has_unusable_time = self.times.is_empty() && self.tables[self.base].columns.iter().any(is_usual_time);
+            link.is_lookup &= time.is_none() || !has_unusable_time;
             if !link.is_lookup {
                 others.push(Join { from, table, link });
                 continue;

@@ -340,7 +340,7 @@ impl ColumnRoles {
         let by = if self.time.is_some() { "time" } else { "random" };
         out += &if is_ranking {
             format!(
-                "split: {{by: {by}, test: 0.2}}\n{train}, trees: 60, learning_rate: 0.1, max_leaves: 16, colsample_bytree: 0.3}}\n"
+                "split: {{by: {by}, test: 0.2}}\n{train}, trees: 60, learning_rate: 0.1, max_leaves: 16, colsample_bynode: 0.3}}\n"
             )
         } else if self.time.is_none() && self.rows >= EARLY_STOPPING_ROWS && has_enough_groups {
             format!("split: {{by: random, validation: 0.1, test: 0.2}}\n{train}, early_stopping: {{rounds: 30}}}}\n")
