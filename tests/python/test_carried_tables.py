@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 import sys
 import threading
@@ -90,6 +91,47 @@ class Payments(Carrying):
         for name in ["shops", "payments", "refunds"]:
             (self.folder / f"{name}.parquet").unlink()
         self.check_interfaces("m@latest", "payments", self.rows, ["id"], self.expected)
+
+    def test_monitoring_and_comparison_use_the_carried_events_and_an_import_has_none(self):
+        later = self.payments[-200:]
+        later.to_parquet(self.folder / "later.parquet", index=False)
+        scored = later.merge(self.expected, on="id")
+        rmse = np.sqrt(np.mean((scored["y"] - scored["prediction"]) ** 2))
+        for command in ["monitor m@1", "models compare m@1 m@1"]:
+            done = self.sheaf(f"{command} --table payments=later.parquet -o json", codes=(0, 5, 8))
+            found = re.findall(r'"rmse": ?([\d.]+)', done.stdout.decode())
+            self.assertTrue(np.isclose(list(map(float, found)), rmse).any(), (command, found, rmse))
+        self.sheaf("models export m@1 --format sheaf --out m.sheaf")
+        self.sheaf("models import m.sheaf --store other")
+        refused = self.sheaf("predict m@1 --store other --table payments=later.parquet --to lost", codes=(2,))
+        self.assertIn("refresh: true", " ".join(refused.stderr.decode().split()))
+
+    def test_subqueries_a_window_and_a_parameter(self):
+        self.write(
+            "q",
+            params={"factor": 2.0},
+            tables={
+                "shops": "shops.parquet",
+                "refunds": "refunds.parquet",
+                "scaled": {"sql": "SELECT shop, size * $factor AS size FROM shops"},
+                "payments": {"path": "payments.parquet", "time": "at"},
+            },
+            point_in_time={
+                "rows": "payments",
+                "by": "card",
+                "payments": {"count": True, "where": 'amount > (SELECT 30 * avg("sum") FROM refunds)'},
+            },
+            prepare="SELECT *, card IN (SELECT chain FROM shops) AS a, shop IN (SELECT shop FROM shops) AS b, "
+            "row_number() OVER (PARTITION BY id ORDER BY size) + size AS n FROM history LEFT JOIN scaled USING (shop)",
+            columns={"key": "id", "target": "y", "time": "at", "ignore": ["card", "shop"]},
+            train={"algorithm": "gradient_boosting", "task": "regression", "trees": 20, "learning_rate": 0.3},
+            publish={"request_table": "payments"},
+            predict={"to": "queried/"},
+        )
+        self.sheaf("run q.yaml")
+        self.check_interfaces("q@1", "payments", self.rows, ["id"], pd.read_parquet(self.folder / "queried"))
+        refused = self.sheaf("predict q@1 --table payments=request.parquet --set factor=3 --to other", codes=(2,))
+        self.assertIn("carries the result of `scaled`", " ".join(refused.stderr.decode().split()))
 
     def test_a_refresh_under_load_fails_no_request(self):
         self.shops.assign(size=-self.shops["size"]).to_parquet(self.folder / "shops.parquet", index=False)

@@ -223,7 +223,8 @@ pub(super) fn preparation_job(
         |record: &ModelRecord, name: &str| record.job.tables.iter().any(|table| table.name == split_flag_name(name).0);
     let belongs_to_other_model = |name: &str| !has_table(record, name) && records.iter().any(|other| has_table(other, name));
     let table: Vec<(String, String)> = args.table.iter().filter(|(name, _)| !belongs_to_other_model(name)).cloned().collect();
-    let (job, roots) = ScoringDataFlags { table: &table, input: args.input.as_deref(), set: &args.set }.scoring_job(record)?;
+    let data_flags = ScoringDataFlags { table: &table, input: args.input.as_deref(), set: &args.set };
+    let (job, roots) = data_flags.scoring_job(&data_flags.choose_tables(record.clone())?)?;
     // Keep the query column, because ranking metrics are computed per query.
     let columns = ColumnRoles {
         query: record.job.columns.query.clone(),

@@ -70,8 +70,9 @@ async fn run_monitoring_job(
     args: &MonitorArgs,
     record: &ModelRecord,
 ) -> Result<WatchOutcome, CommandError> {
+    let data_flags = ScoringDataFlags { table: &args.table, input: None, set: &args.set };
     let (Job { name, params, mut tables, monitor, .. }, mut roots) =
-        ScoringDataFlags { table: &args.table, input: None, set: &args.set }.scoring_job(record)?;
+        data_flags.scoring_job(&data_flags.choose_tables(record.clone())?)?;
     let mut monitor: Box<MonitorSpec> = monitor.unwrap_or_default();
     if let Some(path) = args.labels.as_deref().map(setup::absolute_location).transpose()? {
         roots.extend(implicit_root(&path));

@@ -68,12 +68,9 @@ pub async fn predict(
     // A plan that monitors drift holds the counts of one command, so it cannot be used again.
     let mut cache = cache.filter(|_| is_piped && args.monitor != Some(OnOff::On));
     let record_file = cache.as_ref().and_then(|_| WatchedFile::for_record(&args, &target));
-    let record = target.resolve(&args.model).await?;
-    // A command that gives other tables than the request table reads all tables itself, as it does for any model.
-    let is_request = matches!(&args.table[..], [(name, _)] if Some(name.as_str()) == record.job.request_table());
-    let carried = record.with_carried_tables().map_err(ExecutionError::from)?.filter(|_| is_request);
-    let labels = if carried.is_some() { LabelUse::Ignored } else { LabelUse::Optional };
-    let record = carried.unwrap_or(ModelRecord { carried: None, ..record });
+    let data_flags = ScoringDataFlags { table: &args.table, input: args.input.as_deref(), set: &args.set };
+    let record = data_flags.choose_tables(target.resolve(&args.model).await?)?;
+    let labels = if record.carried.is_some() { LabelUse::Ignored } else { LabelUse::Optional };
     if let Some(carried) = record.carried.as_ref().filter(|_| !args.local.quiet && !is_piped) {
         eprintln!("using the tables that the model carries, as of {}", carried.as_of);
     }
@@ -82,7 +79,6 @@ pub async fn predict(
         .and_then(|file| Some([file, WatchedFile::for_artifact(&record, &target)?]));
     let (python_args, python) = set_up_python(&args, &target, &record, is_piped).await?;
     let details = validate_extra_outputs(&args, &record)?;
-    let data_flags = ScoringDataFlags { table: &args.table, input: args.input.as_deref(), set: &args.set };
     let (mut job, mut roots) = data_flags.scoring_job(&record)?;
     let model = match &mut cache {
         Some((cache, _)) => cache.scorers.load(&target, &record, python.runner()).await?,

@@ -32,6 +32,26 @@ pub struct ScoringDataFlags<'a> {
 }
 
 impl ScoringDataFlags<'_> {
+    /// Returns the record that reads the model's carried tables if the flags give only its request table. Otherwise the result
+    /// carries none, and reads all tables as any model does.
+    pub fn choose_tables(&self, record: ModelRecord) -> Result<ModelRecord, CommandError> {
+        if !matches!(self.table, [(name, _)] if Some(name.as_str()) == record.job.request_table()) {
+            return Ok(ModelRecord { carried: None, ..record });
+        }
+        record.check_carried_tables().map_err(ExecutionError::from)?;
+        let Some(carrier) = record.with_carried_tables().map_err(ExecutionError::from)? else { return Ok(record) };
+        let is_evaluated = |view: &&TableSpec| carrier.job.tables.iter().any(|own| own.name == view.name && own.sql.is_some());
+        for view in record.job.tables.iter().filter(|view| !is_evaluated(view)) {
+            let texts = view.sql.iter().flat_map(|sql| sql.split('$').skip(1));
+            let mut params = texts.filter_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_').next());
+            if let Some(name) = params.find(|param| self.set.iter().any(|(name, _)| name == param)) {
+                let problem = format!("--set {name}: the model carries the result of `{}`, which uses this parameter", view.name);
+                return Err(CommandError::usage(format!("{problem}; give the other tables too, with --table")));
+            }
+        }
+        Ok(carrier)
+    }
+
     /// Returns the model's job with its tables replaced and without checks, splits or training, and the locations that
     /// it may read.
     pub fn scoring_job(&self, record: &ModelRecord) -> Result<(Job, Vec<PathBuf>), CommandError> {

@@ -72,6 +72,10 @@ impl Job {
             } else if !roles.evaluated.insert(table.name.clone()) {
                 continue;
             } else if let Some(history) = find_history(table)? {
+                // A filter of the events may read further tables.
+                let is_source = |input: &&TableSpec| history.sources.iter().any(|source| source.table.name == input.name);
+                let inputs = table.sql.iter().flat_map(|sql| self.list_inputs(sql));
+                pending.extend(inputs.filter(|input| !is_source(input)));
                 pending.extend(self.tables.iter().filter(|rows| rows.name == history.rows.name));
                 for name in history.sources.into_iter().map(|source| source.table.name) {
                     roles.carried.insert(if dependent.contains(name.as_str()) { name_copy(&name) } else { name.clone() }, name);

@@ -224,6 +224,7 @@ impl LoadedModel {
 
     /// Plans the scoring of raw table rows at the time `now_ns`, or returns the reason why the model cannot score them.
     async fn plan_table_rows(&self, now_ns: i64) -> Result<Arc<ScoringPlan>, String> {
+        self.record.check_carried_tables().map_err(|error| error.message)?;
         let record = self.carried.as_ref().map_or(&self.record, |carried| &carried.0);
         let table_options = match &record.tables[..] {
             [table_options] => table_options,
@@ -240,10 +241,22 @@ impl LoadedModel {
         pin_now(&mut job, now_ns);
         let fields =
             table_options.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
-        let columns = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let mut columns = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let session = self.execution.create_session(now_ns);
         let planned = match &self.carried {
-            Some(carried) => StreamingScorer::for_request(&self.scorer, (&job, &carried.1), &columns, &session, now_ns).await,
+            Some(carried) => {
+                // A plan may read the target without needing it, as in `SELECT DISTINCT *`.
+                let others = columns.fields().iter().filter(|field| Some(field.name()) != job.columns.target.as_ref());
+                let unlabeled = Arc::new(Schema::new(others.cloned().collect::<Vec<_>>()));
+                let model = (&job, &carried.1);
+                match StreamingScorer::for_request(&self.scorer, model, &unlabeled, &session, now_ns).await {
+                    Ok(planned) => {
+                        columns = unlabeled;
+                        Ok(planned)
+                    }
+                    Err(_) => StreamingScorer::for_request(&self.scorer, model, &columns, &session, now_ns).await,
+                }
+            }
             None => StreamingScorer::for_table(&self.scorer, &job, &columns, &session, now_ns).await,
         };
         let planned = planned.map_err(ExecutionError::from);

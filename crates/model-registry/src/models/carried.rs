@@ -57,6 +57,17 @@ impl ModelRegistry {
 }
 
 impl ModelRecord {
+    /// Fails if the model should carry tables but has none, as after an import.
+    pub fn check_carried_tables(&self) -> Result<(), JobError> {
+        match self.job.request_table().filter(|_| self.carried.is_none()) {
+            Some(name) if !self.job.list_carried_tables(name)?.is_empty() => {
+                let remedy = "run a job with `refresh: true` for it, or give all its tables";
+                Err(JobError::at("", format!("this store does not have the tables that the model carries; {remedy}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the record of a model that reads its carried tables in place of the originals, if it has any.
     pub fn with_carried_tables(&self) -> Result<Option<Self>, JobError> {
         let Some((request_table, carried)) = self.job.request_table().zip(self.carried.as_ref()) else { return Ok(None) };

@@ -231,7 +231,11 @@ impl RequestQuery {
                 Stage::Select { table, input, keys } => Arc::new(table.select(&evaluate_all(keys, &results[*input])?)?),
                 Stage::Run(plan) => {
                     let config = self.context.session_config().clone().with_extension(Arc::new(StageResults(results.clone())));
-                    let context = TaskContext::default().with_session_config(config).with_runtime(self.context.runtime_env());
+                    // The plan has its functions already. A default context would create a runtime.
+                    let (scalars, higher_order, aggregates, windows) = Default::default();
+                    let runtime = self.context.runtime_env();
+                    let context =
+                        TaskContext::new(None, String::new(), config, scalars, higher_order, aggregates, windows, runtime);
                     let batches = futures::executor::block_on(collect(reset_plan_states(Arc::clone(plan))?, Arc::new(context)))?;
                     Arc::new(concat_batches(&plan.schema(), &batches)?)
                 }
@@ -253,7 +257,7 @@ impl RequestQuery {
     fn add_stage(&mut self, stage: Stage, replaced: &LogicalPlan) -> Result<LogicalPlan> {
         self.stages.push(stage);
         let table = ResultTable { index: self.stages.len(), schema: Arc::clone(replaced.schema().inner()) };
-        let mut scan = TableScanBuilder::new("stage", provider_as_source(Arc::new(table))).build()?;
+        let mut scan = TableScanBuilder::new(format!("stage_{}", table.index), provider_as_source(Arc::new(table))).build()?;
         scan.projected_schema = Arc::clone(replaced.schema());
         Ok(LogicalPlan::TableScan(scan))
     }
