@@ -147,6 +147,10 @@ struct EventViewer<'a> {
     last_step: Option<u64>,
     /// The messages that were shown, by timestamp and text.
     shown_messages: BTreeSet<(u64, String)>,
+    /// The timestamp of the last printed line that was shown, and the number of lines that had it.
+    last_printed: (u64, usize),
+    /// The same for the lines that this connection replays. It is `None` once the replay has passed them.
+    replayed_printed: Option<(u64, usize)>,
     /// The reason why the job was waiting at the last poll, without its details.
     wait_reason: String,
     /// Whether the job keeps running when the viewer is dropped, so that its phase must not be reported as interrupted.
@@ -171,6 +175,8 @@ impl<'a> EventViewer<'a> {
             phases_received: 0,
             last_step: None,
             shown_messages: BTreeSet::new(),
+            last_printed: (0, 0),
+            replayed_printed: None,
             wait_reason: String::new(),
             detach_on_drop: false,
         }
@@ -178,6 +184,7 @@ impl<'a> EventViewer<'a> {
 
     fn begin_replay(&mut self) {
         self.phases_received = 0;
+        self.replayed_printed = Some(self.last_printed);
     }
 
     fn print_message(&self, text: &str) {
@@ -215,6 +222,7 @@ impl<'a> EventViewer<'a> {
                 }
             }
             Event::StepFinished(step) => self.show_step(&step),
+            Event::TrainingProgress(training) => self.current_phase().into_iter().for_each(|phase| phase.set_training(training)),
             Event::PhaseFinished(_) => {
                 // Skip phases that were already shown as finished before a reconnect.
                 if self.phases_received > self.phases_finished {
@@ -226,6 +234,7 @@ impl<'a> EventViewer<'a> {
             }
             // Such a message has no timestamp, so it is deduplicated by its text alone.
             Event::Note(note) => self.show_once(0, note.text),
+            Event::Log(line) if line.printed => self.show_printed(&line),
             Event::Log(line) if matches!(line.level.as_str(), "warn" | "error") => self.show_once(line.time_ms, line.text),
             Event::Log(_) | Event::Ended(_) => {}
         }
@@ -256,6 +265,18 @@ impl<'a> EventViewer<'a> {
             phase.step(step.step, *loss, rounds);
             self.last_step = Some(step.step);
         }
+    }
+
+    /// Shows a line of the job's code, unless it is replayed. Such lines repeat, and are too many to remember.
+    fn show_printed(&mut self, line: &v1::LogLine) {
+        match &mut self.replayed_printed {
+            Some((time_ms, _)) if line.time_ms < *time_ms => return,
+            Some((time_ms, count @ 1..)) if line.time_ms == *time_ms => return *count -= 1,
+            _ => self.replayed_printed = None,
+        }
+        let (time_ms, count) = self.last_printed;
+        self.last_printed = (line.time_ms, if line.time_ms == time_ms { count + 1 } else { 1 });
+        self.progress.printed_line(&line.text);
     }
 
     /// Prints a message unless one with the same timestamp and text was already printed.
@@ -345,6 +366,20 @@ mod tests {
         let text = captured.text();
         let lines: Vec<&str> = text.lines().map(|l| l.split(" in ").next().unwrap_or(l)).collect();
         assert_eq!(lines, ["plan: done", "worker 1 lost", "worker 1 lost", "train: done"], "{text}");
+    }
+
+    #[test]
+    fn equal_printed_lines_are_all_shown_but_not_replayed() {
+        let (progress, captured) = capture_progress();
+        let mut viewer = EventViewer::new(&progress);
+        let lines = [(1, "a"), (2, "b"), (2, "b"), (2, "c"), (3, "d")];
+        for count in [3, 1, 5] {
+            viewer.begin_replay();
+            for &(time_ms, text) in &lines[..count] {
+                viewer.handle_event(Event::Log(v1::LogLine { time_ms, text: text.into(), printed: true, ..Default::default() }));
+            }
+        }
+        assert_eq!(captured.text(), "a\nb\nb\nc\nd\n");
     }
 
     #[test]

@@ -400,7 +400,11 @@ impl EventLoop {
 
     /// Ends the previous step, records its report, and has the scheduler assign the shards of the next one.
     fn start_step(&mut self, ready_step: ReadyStep) {
-        let ReadyStep { stage, step, completed_steps, step_input, broadcast_variables, exchange, step_loop, report } = ready_step;
+        let ReadyStep { stage, step, completed_steps, step_input, broadcast_variables, exchange, step_loop, mut report } =
+            ready_step;
+        if let Some(report) = &mut report {
+            self.show_batch(&stage, report);
+        }
         self.end_step(&stage);
         let Some(entry) = self.stages.get_mut(&stage) else { return };
         let event = match (&exchange, step_loop) {

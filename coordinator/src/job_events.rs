@@ -4,6 +4,8 @@
 //! subscribe to it. A watcher first receives all events since the job started, and then new ones as they occur. Memory
 //! is bounded: a long job drops old progress and step events, but never phase events or its end.
 
+mod loss_lines;
+mod step_rate;
 mod timeline;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,12 +13,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use sheaf_cluster_runtime::line_quota::LineQuota;
 use sheaf_cluster_scheduler::id::JobId;
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event;
 use tokio::sync::watch;
 
 use crate::clock::now;
+use loss_lines::LossLineParser;
+use step_rate::StepRate;
 use timeline::JobTimelines;
 
 /// The number of step events retained for late watchers. Of later steps, only the newest is retained.
@@ -24,6 +29,9 @@ const MAX_RETAINED_STEPS: usize = 20_000;
 
 /// The number of log lines retained per job. Old lines of the lowest levels are dropped first.
 const MAX_RETAINED_LINES: usize = 4_000;
+
+/// The number of lines that a job may print on all workers in each window of its quota.
+const MAX_PRINTED_LINES: usize = 1_000;
 
 /// The number of feeds retained for ended jobs. Older ones are rebuilt from the Raft log and the store.
 const MAX_ENDED_FEEDS: usize = 200;
@@ -59,6 +67,9 @@ struct FeedState {
     /// The name and start time of the current phase.
     phase: Option<(String, Instant)>,
     last_step: Option<v1::StepFinished>,
+    step_rate: StepRate,
+    loss_lines: LossLineParser,
+    printed_quota: LineQuota,
 }
 
 #[derive(Debug)]
@@ -156,18 +167,26 @@ impl JobFeed {
             Some((_, Event::PhaseProgress(latest))) => latest.clone(),
             _ => v1::PhaseProgress::default(),
         };
+        let v1::PhaseProgress { done, total, rows, workers, .. } = latest;
+        let progress = v1::JobProgress { done, total, rows, workers, ..Default::default() };
+        if let Some((_, Event::TrainingProgress(training))) = state.latest_only.get(TRAINING) {
+            return Some(v1::JobProgress {
+                rows_per_second: training.rows_per_second.unwrap_or_default(),
+                step: Some(training.step),
+                total_steps: training.total_steps,
+                loss: Some(training.loss),
+                ..progress
+            });
+        }
         let step = state.last_step.as_ref().filter(|step| step.phase == *phase);
         // The reported row count covers one pass over the data, and each step is counted as one pass.
         let pass_count = step.map_or(1, |step| step.step.max(1));
         let seconds = start_time.elapsed().as_secs_f64().max(0.001);
         Some(v1::JobProgress {
-            done: latest.done,
-            total: latest.total,
-            rows: latest.rows,
-            rows_per_second: latest.rows as f64 * pass_count as f64 / seconds,
+            rows_per_second: rows as f64 * pass_count as f64 / seconds,
             step: step.map(|step| step.step),
             loss: step.and_then(|step| step.report.get("loss").copied()),
-            workers: latest.workers,
+            ..progress
         })
     }
 
@@ -183,6 +202,8 @@ impl JobFeed {
 const PROGRESS: &str = "progress";
 /// The key of the latest step event in `FeedState::latest_only`.
 const STEP: &str = "step";
+/// The key of the latest optimizer step in `FeedState::latest_only`.
+const TRAINING: &str = "training";
 
 impl FeedState {
     fn lines_after(&self, cursor: u64) -> impl Iterator<Item = &FeedLine> {
@@ -196,6 +217,7 @@ impl FeedState {
         match event {
             Event::Log(line) => self.append_line(line, /* derived */ false),
             Event::PhaseProgress(_) => self.replace_latest(PROGRESS, event),
+            Event::TrainingProgress(_) => self.replace_latest(TRAINING, event),
             Event::StepFinished(finished) => {
                 self.last_step = Some(finished.clone());
                 self.step_count += 1;
@@ -208,10 +230,15 @@ impl FeedState {
                 self.phase = Some((started.phase.clone(), Instant::now()));
                 self.latest_only.remove(PROGRESS);
                 self.last_step = None;
+                self.step_rate = StepRate::default();
                 self.retain_event(event);
             }
             Event::PhaseFinished(_) => {
                 self.phase = None;
+                // The last line of the phase shows its last step.
+                if let Some((_, training)) = self.latest_only.remove(TRAINING) {
+                    self.retain_event(training);
+                }
                 self.retain_event(event);
                 self.latest_only.clear();
             }
@@ -252,15 +279,17 @@ impl FeedState {
         }
     }
 
-    /// Drops lines to free space: first trace lines from the older half, then its debug lines, then the oldest lines of
-    /// any level.
+    /// Drops lines to free space: first trace lines from the older half, then its debug lines, then its printed lines,
+    /// then the oldest lines of any level.
     fn trim_lines(&mut self) {
         // Free an eighth of the capacity at once, so that trimming does not run for every new line.
         let (original_len, target_len) = (self.lines.len(), MAX_RETAINED_LINES - MAX_RETAINED_LINES / 8);
         let newer_half_start = self.lines.get(MAX_RETAINED_LINES / 2).map_or(0, |line| line.sequence);
-        for level in [TRACE, "debug"] {
+        let tiers: [fn(&v1::LogLine) -> bool; 3] =
+            [|line| line.level == TRACE, |line| line.level == "debug", |line| line.printed];
+        for is_dropped in tiers {
             if self.lines.len() > target_len {
-                self.lines.retain(|line| line.sequence >= newer_half_start || line.line.level != level);
+                self.lines.retain(|line| line.sequence >= newer_half_start || !is_dropped(&line.line));
             }
         }
         let excess = self.lines.len().saturating_sub(target_len);
@@ -292,7 +321,7 @@ fn derive_log_line(event: &Event, previous_step: Option<&v1::StepFinished>) -> O
             None => line("info", "", None, e.text.clone()),
         },
         Event::Ended(e) => Some(describe_end(e, now().0)),
-        Event::PhaseProgress(_) | Event::Log(_) => None,
+        Event::PhaseProgress(_) | Event::TrainingProgress(_) | Event::Log(_) => None,
     }
 }
 
@@ -305,7 +334,7 @@ pub fn describe_end(end_event: &v1::JobEnded, time_ms: u64) -> v1::LogLine {
 
 /// Returns whether [`describe_end`] produced a line.
 pub fn is_end_line(line: &v1::LogLine) -> bool {
-    ["job succeeded", "job failed", "job cancelled"].iter().any(|start| line.text.starts_with(start))
+    !line.printed && ["job succeeded", "job failed", "job cancelled"].iter().any(|start| line.text.starts_with(start))
 }
 
 /// Returns the level and text of a step's log line.
@@ -392,6 +421,36 @@ impl JobFeeds {
         feed
     }
 
+    /// Appends a line that a job's code has printed, within the job's quota. The lines of an ad-hoc query are dropped.
+    pub fn record_printed_line(&self, job: &JobId, worker: u64, text: &str) {
+        let Some(feed) = self.feeds.lock().unwrap_or_else(PoisonError::into_inner).get(job).cloned() else { return };
+        let mut state = feed.lock();
+        let training = state.loss_lines.parse(text);
+        let admitted = state.printed_quota.admit(text, MAX_PRINTED_LINES, "the job", Instant::now());
+        drop(state);
+
+        if let Some(text) = admitted {
+            let level = "info".to_owned();
+            feed.send(Event::Log(v1::LogLine { level, worker: Some(worker), text, printed: true, ..Default::default() }));
+        }
+        if let Some(training) = training {
+            self.record_optimizer_step(job, training, /* rows */ 0);
+        }
+    }
+
+    /// Adds the rates to an optimizer step, and shows it to watchers and in the web UI. `rows` is 0 if it is unknown.
+    pub fn record_optimizer_step(&self, job: &JobId, mut training: v1::TrainingProgress, rows: u64) {
+        let feed = self.for_job(job);
+        let mut state = feed.lock();
+        state.step_rate.record(training.step, rows, Instant::now());
+        training.steps_per_second = state.step_rate.steps_per_second;
+        training.rows_per_second = state.step_rate.rows_per_second;
+        drop(state);
+
+        self.timelines.record_optimizer_step(job, training);
+        feed.send(Event::TrainingProgress(training));
+    }
+
     /// Returns all feeds.
     pub fn all_feeds(&self) -> Vec<(JobId, Arc<JobFeed>)> {
         let feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
@@ -475,6 +534,26 @@ mod tests {
         assert!(lines.len() <= MAX_RETAINED_LINES);
         assert!(lines.iter().any(|l| l.text.ends_with("worker 1 lost")), "{:?}", lines.first());
         assert_eq!(lines.last().and_then(|l| l.step), Some(9_999));
+    }
+
+    #[test]
+    fn printed_lines_of_many_workers_share_one_quota() {
+        let feeds = JobFeeds::default();
+        let job = JobId::from("chatty");
+        let feed = feeds.for_job(&job);
+        (0..50_000).for_each(|line| feeds.record_printed_line(&job, line % 100, "job failed"));
+        let (lines, _, _) = feed.lines_since(0);
+        assert_eq!(lines.len(), MAX_PRINTED_LINES + 1);
+        assert!(lines[MAX_PRINTED_LINES].text.contains("left out") && !lines.iter().any(is_end_line));
+    }
+
+    #[test]
+    fn printed_lines_are_dropped_before_warnings() {
+        let feed = JobFeed::new();
+        feed.send(log("worker 1 lost"));
+        let printed = v1::LogLine { level: "info".into(), printed: true, ..Default::default() };
+        (0..10_000).for_each(|_| feed.send(Event::Log(printed.clone())));
+        assert!(feed.lines_since(0).0[0].text.ends_with("worker 1 lost"));
     }
 
     #[test]

@@ -14,14 +14,16 @@ class _Sink(Protocol):
 
 
 class ProgressBar:
-    """Displays the progress events of the `sheaf` command on a single line."""
+    """Displays the progress events of the `sheaf` command on a single line, below the lines that the job prints."""
 
     def __init__(self, quiet: bool = False) -> None:
         self._sink: _Sink | None = None if quiet else _sink()
         self._quiet = quiet
 
     def __call__(self, event: dict[str, Any]) -> None:
-        if "link" in event:
+        if "link" in event or "printed" in event:
+            if isinstance(self._sink, _Terminal):
+                self._sink.close()
             if not self._quiet:
                 print(event["note"], file=sys.stderr)
             return
@@ -49,8 +51,11 @@ def format_progress(event: dict[str, Any]) -> str:
         parts.append(f"{done:,} {event['unit']}")
     if "step" in event:
         rounds = [f"{event[unit]:,} {unit}" for unit in ("trees", "epochs") if unit in event]
-        parts.extend(rounds or [f"step {event['step']:,}"])
-        parts.append(f"loss {event['loss']:.4g}")
+        parts.extend(rounds or ([] if event.get("unit") == "steps" else [f"step {event['step']:,}"]))
+        parts.append("no finite loss" if event["loss"] is None else f"loss {event['loss']:.4g}")
+    for unit in ("steps", "rows"):
+        if rate := event.get(f"{unit}_per_second"):
+            parts.append(f"{rate:,.{0 if rate >= 10 else 2}f} {unit}/s")
     return f"{event['phase']} {', '.join(parts) or '…'}"
 
 

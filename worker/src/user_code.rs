@@ -6,9 +6,10 @@ mod stage_hosts;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sheaf_cluster_runtime::lanes::start_compute_pool;
+use sheaf_cluster_runtime::line_quota::LineQuota;
 use sheaf_data_storage::stores::StoreRegistry;
 use sheaf_errors::{DiagnosticCode, ExecutionError, UserCodeError, truncate_message};
 use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeScope};
@@ -32,6 +33,8 @@ const MONITOR_INTERVAL: Duration = Duration::from_millis(250);
 const GRANT_BYTES: u64 = 16 << 20;
 /// The number of printed lines that may wait for the control stream.
 const MAX_QUEUED_LINES: usize = 4096;
+/// The number of lines that a job may print on one worker in each window of its quota.
+const MAX_JOB_LINES: usize = 500;
 /// The number of ended jobs whose late calls are rejected.
 const MAX_ENDED_JOBS: usize = 256;
 
@@ -66,10 +69,17 @@ impl WorkerPython {
         });
         let (host, output) = (PythonHost::new(python, stores, runtime), broadcast::Sender::new(MAX_QUEUED_LINES));
         let lines = output.clone();
+        let quotas: Mutex<BTreeMap<String, LineQuota>> = Mutex::default();
         host.set_output_sink(move |job: Option<&str>, text: &str| {
-            let line = job.map(|job| v1::JobOutput { job: job.to_owned(), text: truncate_message(text.to_owned()) });
-            if line.is_none_or(|line| lines.send(line).is_err()) {
-                debug!(job, text, "Python code printed a line outside a job or a session");
+            let Some(job) = job else { return debug!(text, "Python code printed a line outside a job") };
+            let mut quotas = quotas.lock().unwrap_or_else(PoisonError::into_inner);
+            let now = Instant::now();
+            quotas.retain(|_, quota| !quota.has_expired(now));
+            let Some(text) = quotas.entry(job.to_owned()).or_default().admit(text, MAX_JOB_LINES, "a worker", now) else {
+                return;
+            };
+            if lines.send(v1::JobOutput { job: job.to_owned(), text: truncate_message(text) }).is_err() {
+                debug!(job, "Python code printed a line outside a session");
             }
         });
         Arc::new(Self { host, support, output, jobs: Mutex::default() })

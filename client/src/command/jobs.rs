@@ -167,7 +167,7 @@ async fn stream_log(
 /// Returns whether this is the last line of a job's log, such as `job succeeded` or `job failed: REASON`.
 fn is_final_line(line: &v1::LogLine) -> bool {
     let summary = line.text.split_once(": ").map_or(line.text.as_str(), |(summary, _)| summary);
-    matches!(summary, "job succeeded" | "job failed" | "job cancelled")
+    !line.printed && matches!(summary, "job succeeded" | "job failed" | "job cancelled")
 }
 
 /// Prints log lines at or above a minimum level, skipping duplicates.
@@ -310,6 +310,7 @@ fn progress_json(progress: &v1::JobProgress) -> Value {
         "rows": progress.rows,
         "rows_per_second": progress.rows_per_second,
         "step": progress.step,
+        "total_steps": progress.total_steps,
         "loss": progress.loss,
         "workers": progress.workers,
     })
@@ -329,6 +330,7 @@ fn line_json(line: &v1::LogLine) -> Value {
         "step": line.step,
         "worker": line.worker,
         "text": line.text,
+        "printed": line.printed,
     })
 }
 

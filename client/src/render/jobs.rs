@@ -77,7 +77,10 @@ fn status_summary(job: &v1::JobSummary) -> String {
 /// Formats the current training step and loss, or else the amount of completed work.
 fn progress_text(progress: &v1::JobProgress) -> Option<String> {
     match (progress.step, progress.loss) {
-        (Some(step), Some(loss)) => Some(format!("step {step}, loss {}", format::number(loss))),
+        (Some(step), Some(loss)) => {
+            let total = progress.total_steps.map_or_else(String::new, |total| format!(" of {total}"));
+            Some(format!("step {step}{total}, loss {}", format::number(loss)))
+        }
         _ if progress.total > 0 => Some(format!("{} of {}", format::count(progress.done), format::count(progress.total))),
         _ => None,
     }
@@ -285,6 +288,7 @@ mod tests {
             step: Some(12),
             worker: Some(3),
             text: "lost".into(),
+            printed: false,
         };
         assert_eq!(log_line(&line), "1970-01-01T00:00:00.000Z warn  train step 12 worker 3: lost");
         let bare = v1::LogLine { level: "error".into(), text: "job failed".into(), ..Default::default() };

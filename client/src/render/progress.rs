@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 use sheaf_model_report::format;
+use sheaf_proto::v1::TrainingProgress;
 
 use super::escape::{escape_message, escape_value};
 use super::{OutputStyle, plot};
@@ -100,6 +101,16 @@ impl ProgressReporter {
         }
     }
 
+    /// Shows a line that the job's code has printed.
+    pub fn printed_line(&self, text: &str) {
+        match &self.0 {
+            ProgressOutput::JsonLines(writer) => {
+                write_line(writer, &serde_json::json!({"note": text, "printed": true}).to_string())
+            }
+            _ => self.note(text),
+        }
+    }
+
     /// Prints the link to a job's page in the web UI at `ui_url`.
     pub fn link_to_job(&self, ui_url: &str, job: &str) {
         let link = format!("{ui_url}/jobs/{job}");
@@ -142,6 +153,8 @@ struct PhaseState {
     step: Option<(u64, f64)>,
     /// Completed trees or epochs, with that unit. Each takes several steps.
     rounds: Option<(u64, &'static str)>,
+    /// The latest optimizer step of a module or a script. It is displayed instead of the completed work.
+    training: Option<TrainingProgress>,
     /// The time at which the last log line or JSON event was written.
     last_line: Option<Instant>,
     /// Whether the phase was finished or detached, so that dropping its tracker reports nothing.
@@ -149,6 +162,20 @@ struct PhaseState {
 }
 
 impl PhaseState {
+    /// Returns the completed work, the total if it is known, and their unit.
+    fn measure_work(&self, phase: &PhaseInfo) -> (u64, Option<u64>, &'static str) {
+        let (done, total, unit) = match self.training {
+            Some(training) => (training.step, training.total_steps, "steps"),
+            None => (self.done, self.total, phase.unit),
+        };
+        (done, total.filter(|total| *total > 0), unit)
+    }
+
+    /// Returns the number of the step that is displayed, and its loss.
+    fn shown_step(&self) -> Option<(u64, f64)> {
+        self.training.map(|training| (training.step, training.loss)).or(self.step)
+    }
+
     /// Returns the total number of rows processed, counting each epoch, or else each step, as one pass over the data.
     fn rows_processed(&self) -> u64 {
         let epochs = self.rounds.filter(|(_, unit)| *unit == "epochs").map(|(epochs, _)| epochs);
@@ -183,6 +210,11 @@ impl PhaseTracker {
         self.update(|state| (state.step, state.rounds) = (Some((step, loss)), rounds));
     }
 
+    /// Records an optimizer step of a module or a script.
+    pub fn set_training(&self, training: TrainingProgress) {
+        self.update(|state| state.training = Some(training));
+    }
+
     /// Reports that the phase has finished.
     pub fn finish(self) {
         let mut state = self.lock();
@@ -211,7 +243,7 @@ impl PhaseTracker {
     /// Applies `change` to the state, and writes a log line or JSON event if enough time has passed since the last one.
     fn update(&self, change: impl FnOnce(&mut PhaseState)) {
         let mut state = self.lock();
-        let previous_step = state.step;
+        let previous_step = state.shown_step().map(|(step, _)| step);
         change(&mut state);
         let now = Instant::now();
         if let ProgressOutput::JsonLines(writer) = &self.info.output
@@ -222,7 +254,7 @@ impl PhaseTracker {
         }
         let ProgressOutput::Lines(writer) = &self.info.output else { return };
         let elapsed = now - state.last_line.unwrap_or(self.info.started);
-        let is_milestone_step = state.step != previous_step && state.step.is_some_and(|(step, _)| step.is_power_of_two());
+        let is_milestone_step = state.shown_step().is_some_and(|(step, _)| Some(step) != previous_step && step.is_power_of_two());
         if elapsed >= LINE_INTERVAL || (is_milestone_step && elapsed >= STEP_LINE_INTERVAL) {
             state.last_line = Some(now);
             write_line(writer, &running_line(&self.info, &state, self.info.started.elapsed().as_secs_f64()));
@@ -278,10 +310,29 @@ fn step_text(state: &PhaseState) -> String {
     format!("{done}, loss {}", format::number(loss))
 }
 
+/// Formats an optimizer step, such as `step 120 of 256, epoch 1, loss 0.0123`.
+fn training_text(training: &TrainingProgress) -> String {
+    let total = training.total_steps.map_or_else(String::new, |total| format!(" of {}", format::count(total)));
+    let epoch = training.epoch.map_or_else(String::new, |epoch| format!(", epoch {}", (epoch * 100.0).round() / 100.0));
+    format!("step {}{total}{epoch}, loss {}", format::count(training.step), format::number(training.loss))
+}
+
+/// Formats the rates that the coordinator has measured, such as `17 steps/s, 67 rows/s`. Empty if there are none yet.
+fn training_rates(training: &TrainingProgress) -> String {
+    let format_rate = |per_second: f64, unit: &str| format::rate(1, per_second.recip(), unit);
+    let steps = training.steps_per_second.filter(|rate| *rate > 0.0).map(|rate| match rate < 1.0 {
+        true => format!("{} per step", format::seconds(rate.recip())),
+        false => format_rate(rate, "steps"),
+    });
+    let rows = training.rows_per_second.map(|rate| format_rate(rate, "rows"));
+    steps.into_iter().chain(rows).collect::<Vec<_>>().join(", ")
+}
+
 /// Formats the log line of a running phase, such as `prepare: 250,000 of 1,000,000 rows (25 %), 310,000 rows/s` or
 /// `train: step 12, loss 0.0123, 20 steps/s`.
 fn running_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64) -> String {
     let amount = match state.total {
+        _ if let Some(training) = &state.training => training_text(training),
         _ if state.step.is_some() => step_text(state),
         Some(total) if total > 0 => {
             let percentage = format::percent(state.done.min(total) as f64 / total as f64);
@@ -299,6 +350,9 @@ fn finished_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64) -> String 
     let line = format!("{}: done in {}", phase.name, format::seconds(seconds));
     match state.done {
         _ if state.step.is_some() => with_rate(format!("{line}, {}", step_text(state)), phase, state, seconds),
+        _ if let Some(training) = &state.training => {
+            with_rate(format!("{line}, {}", training_text(training)), phase, state, seconds)
+        }
         0 => line,
         done => with_rate(format!("{line}, {}", pluralize(done, phase.unit)), phase, state, seconds),
     }
@@ -309,6 +363,9 @@ fn finished_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64) -> String 
 /// Training phases show trees, epochs or steps per second. Rows per second follow if the row count is known. A phase
 /// that has neither shows its own unit per second.
 fn with_rate(line: String, phase: &PhaseInfo, state: &PhaseState, seconds: f64) -> String {
+    if let Some(rates) = state.training.as_ref().map(training_rates) {
+        return if rates.is_empty() { line } else { format!("{line}, {rates}") };
+    }
     let rate = match state.rounds.or(state.step.map(|(step, _)| (step, "steps"))) {
         Some((count, unit)) => format::rate(count, seconds, unit),
         None if state.done > 0 && state.rows == 0 => format::rate(state.done, seconds, phase.unit),
@@ -331,21 +388,27 @@ fn format_worker_count(workers: u32) -> String {
 /// remaining space.
 fn bar_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64, width: usize) -> String {
     let name: String = phase.name.chars().take(width / 3).collect();
-    let known_total = state.total.filter(|total| *total > 0);
-    let fraction = known_total.map(|total| state.done.min(total) as f64 / total as f64);
+    let (completed, known_total, unit) = state.measure_work(phase);
+    let fraction = known_total.map(|total| completed.min(total) as f64 / total as f64);
     let done = match known_total {
-        Some(total) => format!("{}/{} {}", format::count(state.done), format::count(total), phase.unit),
-        None if state.done > 0 => pluralize(state.done, phase.unit),
+        _ if state.training.is_some() => String::new(),
+        Some(total) => format!("{}/{} {unit}", format::count(completed), format::count(total)),
+        None if completed > 0 => pluralize(completed, unit),
         None => format::seconds(seconds),
     };
     let rate = match state.rows {
-        0 if state.done > 0 => format::rate(state.done, seconds, phase.unit),
+        _ if let Some(training) = &state.training => training_rates(training),
+        0 if completed > 0 => format::rate(completed, seconds, unit),
         0 => String::new(),
         _ => format::rate(state.rows_processed(), seconds, "rows"),
     };
+    let step = state
+        .training
+        .as_ref()
+        .map_or_else(|| step_text(state), |training| training_text(&TrainingProgress { epoch: None, ..*training }));
     let workers = if state.workers > 0 { format_worker_count(state.workers) } else { String::new() };
     // The fields in display order, each with a rank. The highest rank is dropped first.
-    let parts = [(done, 1), (rate, 2), (step_text(state), 0), (workers, 3)];
+    let parts = [(done, 1), (rate, 2), (step, 0), (workers, 3)];
     // Reserve the name, which is padded to 12 characters, a space, and the minimum bar width.
     let mut spare_width =
         width.saturating_sub(name.chars().count().max(12) + 1 + if fraction.is_some() { BAR_WIDTH.0 } else { 0 });
@@ -437,6 +500,22 @@ mod tests {
     fn steps_on_batches_are_not_passes_over_the_rows() {
         let state = PhaseState { rows: 1000, step: Some((500, 0.5)), rounds: Some((2, "epochs")), ..PhaseState::default() };
         assert!(finished_line(&phase("train", "shards"), &state, 4.0).ends_with(", 500 rows/s"));
+    }
+
+    #[test]
+    fn optimizer_steps_replace_the_shards_and_their_rate() {
+        let training = TrainingProgress {
+            step: 120,
+            total_steps: Some(256),
+            epoch: Some(1.0),
+            loss: 0.25,
+            steps_per_second: Some(0.5),
+            rows_per_second: Some(67.0),
+        };
+        let state = PhaseState { done: 4, total: Some(4), rows: 1024, training: Some(training), ..PhaseState::default() };
+        let train = phase("train", "shards");
+        assert_eq!(running_line(&train, &state, 0.1), "train: step 120 of 256, epoch 1, loss 0.2500, 2.0 s per step, 67 rows/s");
+        assert!(bar_line(&train, &state, 0.1, 79).ends_with("  2.0 s per step, 67 rows/s  step 120 of 256, loss 0.2500"));
     }
 
     #[test]

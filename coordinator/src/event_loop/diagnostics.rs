@@ -41,7 +41,12 @@ fn find_warning_code(kind: SchedulingNoteKind) -> Option<DiagnosticCode> {
 impl EventLoop {
     /// Appends the file and rows of the failing shard to a message.
     pub(super) fn with_data_location(&self, message: String, shard: Option<(StageId, u32)>) -> String {
-        let location = shard.and_then(|(stage, shard)| Some(self.stages.get(&stage)?.launch.spec.describe_source(shard)));
+        let location = shard.and_then(|(stage, shard)| {
+            let entry = self.stages.get(&stage)?;
+            // A module's batch has rows of several shards, and its error names the row that fails.
+            let is_user_error = entry.worker_error.as_ref().is_some_and(|error| error.code == Some(ErrorCode::UserCodeFailed));
+            (!is_user_error || !entry.launch.spec.trains_module()).then(|| entry.launch.spec.describe_source(shard))
+        });
         match location.filter(|location| !location.is_empty()) {
             Some(location) => format!("{message} ({location})"),
             None => message,
@@ -84,7 +89,8 @@ impl EventLoop {
         }
         let level = if code.is_some() { "warn" } else { "info" }.to_owned();
         let (time_ms, phase, text) = (now().0, phase.clone(), text.clone());
-        self.feeds.for_job(job).send(WatchEvent::Log(v1::LogLine { time_ms, level, phase, step: *step, worker: *worker, text }));
+        let line = v1::LogLine { time_ms, level, phase, step: *step, worker: *worker, text, printed: false };
+        self.feeds.for_job(job).send(WatchEvent::Log(line));
     }
 
     /// Builds the error of a failed job. It keeps the kind that the worker reported, because the scheduler only knows

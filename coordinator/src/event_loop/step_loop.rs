@@ -120,7 +120,8 @@ impl EventLoop {
     }
 
     fn record_loop_reports(&mut self, stage: &StageId, reports: Vec<Vec<ProgressMetric>>) {
-        for report in reports {
+        for mut report in reports {
+            self.show_batch(stage, &mut report);
             let Some(entry) = self.stages.get_mut(stage) else { return };
             let Some(active) = entry.step_loop.as_mut() else { return };
             crash::crash_point_in_phase(&entry.launch.phase);

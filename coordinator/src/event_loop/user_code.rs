@@ -1,7 +1,8 @@
-//! Messages about Python code on the workers: its output, and the end of its job.
+//! Messages about Python code on the workers: its output, its optimizer steps, and the end of its job.
 
-use sheaf_cluster_scheduler::id::{JobId, WorkerId};
-use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand, watch_job_response::Event as WatchEvent};
+use sheaf_cluster_scheduler::id::{JobId, StageId, WorkerId};
+use sheaf_learn_core::algorithm::{BatchProgress, ProgressMetric};
+use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand};
 
 use super::EventLoop;
 
@@ -10,13 +11,24 @@ impl EventLoop {
         self.scheduler.requirement(job).is_some_and(|requirement| requirement.python.is_some())
     }
 
-    /// Appends a printed line to the log of its job, if that is still running. The line may contain a namespace's data, so
-    /// it stays out of the process log.
+    /// Appends a printed line to the log of its job. The line may contain a namespace's data, so it stays out of the process
+    /// log.
     pub(super) fn log_job_output(&self, worker: WorkerId, output: v1::JobOutput) {
-        let job = JobId(output.job);
-        if self.runs_python(&job) {
-            let line = v1::LogLine { level: "info".to_owned(), worker: Some(worker.0), text: output.text, ..Default::default() };
-            self.feeds.for_job(&job).send(WatchEvent::Log(line));
+        self.feeds.record_printed_line(&JobId(output.job), worker.0, &output.text);
+    }
+
+    /// Moves the optimizer step of a module, if there is one, from a stage's report to the job's watchers.
+    pub(super) fn show_batch(&self, stage: &StageId, report: &mut Vec<ProgressMetric>) {
+        let Some(BatchProgress { step, total_steps, epoch, rows, loss }) = BatchProgress::take_from(report) else { return };
+        if self.stages.get(stage).is_some_and(|entry| !entry.launch.is_concurrent) {
+            let progress = v1::TrainingProgress {
+                step,
+                total_steps: Some(total_steps),
+                epoch: Some(epoch.into()),
+                loss,
+                ..Default::default()
+            };
+            self.feeds.record_optimizer_step(&stage.job, progress, rows);
         }
     }
 

@@ -50,6 +50,8 @@ struct StoredLogLine {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     worker: Option<u64>,
     text: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    printed: bool,
 }
 
 fn final_log_file(job: &JobId) -> String {
@@ -62,8 +64,8 @@ fn running_log_file(job: &JobId, epoch: u64) -> String {
 
 fn encode_lines(lines: Vec<v1::LogLine>) -> Result<Bytes, ExecutionError> {
     let mut text = String::new();
-    for v1::LogLine { time_ms, level, phase, step, worker, text: message } in lines {
-        let line = StoredLogLine { time_ms, level, phase, step, worker, text: message };
+    for v1::LogLine { time_ms, level, phase, step, worker, text: message, printed } in lines {
+        let line = StoredLogLine { time_ms, level, phase, step, worker, text: message, printed };
         text.push_str(&record_format::encode(&line)?);
         text.push('\n');
     }
@@ -77,9 +79,9 @@ async fn read_lines(store: &JsonStore, file: &str) -> Result<Vec<v1::LogLine>, E
     text.lines()
         .enumerate()
         .map(|(index, line)| {
-            let StoredLogLine { time_ms, level, phase, step, worker, text } =
+            let StoredLogLine { time_ms, level, phase, step, worker, text, printed } =
                 record_format::decode(&format!("line {} of {location}", index + 1), line.as_bytes())?;
-            Ok(v1::LogLine { time_ms, level, phase, step, worker, text })
+            Ok(v1::LogLine { time_ms, level, phase, step, worker, text, printed })
         })
         .collect()
 }

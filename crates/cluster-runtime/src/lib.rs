@@ -11,6 +11,7 @@ pub mod hold;
 pub mod http_server;
 pub mod lanes;
 pub mod leader;
+pub mod line_quota;
 pub mod listen;
 pub mod memory;
 pub mod metrics;

@@ -131,6 +131,11 @@ impl StageSpecification {
         self
     }
 
+    /// Returns whether the stage trains the user's PyTorch module or Keras model.
+    pub fn trains_module(&self) -> bool {
+        matches!(self, Self::Algorithm { algorithm, .. } if matches!(algorithm.name.as_str(), "torch" | "keras"))
+    }
+
     /// Describes where the rows of a reduction tree leaf come from, for messages. Returns an empty string if that is
     /// unknown.
     pub fn describe_source(&self, leaf: u32) -> String {

@@ -12,7 +12,7 @@ use sheaf_numeric::partial::MergeablePartial;
 use crate::blob::SharedBlobStore;
 use crate::exchange::ErasedReduceScatter;
 use crate::model_kind::ModelScorer;
-pub use crate::progress::{AlgorithmProgress, ProgressMetric};
+pub use crate::progress::{AlgorithmProgress, BatchProgress, ProgressMetric};
 use crate::shard::EncodedShard;
 use crate::spill::{SectionReader, StateSection};
 pub use crate::wire::WireValue;

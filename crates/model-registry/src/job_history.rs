@@ -163,10 +163,33 @@ pub struct JobActivity {
     pub phases: Vec<PhaseSpan>,
     /// The losses that the latest training stage has reported.
     pub curve: Vec<LossPoint>,
+    /// The optimizer steps of a module or a script.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub training: Option<TrainingStatus>,
     /// The activity of each worker.
     pub timeline: WorkerTimeline,
     /// The stages of the job's SQL queries.
     pub stages: Vec<SqlStageSummary>,
+}
+
+/// The latest optimizer step of a training, and the losses so far.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrainingStatus {
+    /// The number of the step.
+    pub step: u64,
+    /// The number of steps in the whole training.
+    pub total_steps: Option<u64>,
+    /// The step's epoch.
+    pub epoch: Option<f64>,
+    /// The loss of its batch, if it is finite.
+    pub loss: Option<f32>,
+    /// The recent rate of steps.
+    pub steps_per_second: Option<f64>,
+    /// The recent rate of rows.
+    pub rows_per_second: Option<f64>,
+    /// The loss of each step, thinned.
+    pub curve: Vec<LossPoint>,
 }
 
 /// The start and end of a phase.

@@ -30,19 +30,23 @@ pub(super) fn note(text: &str) -> String {
 
 fn phase_event(phase: &PhaseInfo, state: &PhaseState, status: &str) -> String {
     let nonzero = |n: u64| (n > 0).then(|| json!(n));
-    let step = state.step.map(|(step, _)| json!(step));
-    let loss = state.step.map(|(_, loss)| json!(loss));
+    let step = state.shown_step().map(|(step, _)| json!(step));
+    let loss = state.shown_step().map(|(_, loss)| json!(loss));
+    let (done, total, unit) = state.measure_work(phase);
+    let training = state.training.unwrap_or_default();
     let fields = [
         ("phase", Some(json!(phase.name))),
         ("state", Some(json!(status))),
         ("seconds", Some(json!(phase.started.elapsed().as_secs_f64()))),
-        ("done", Some(json!(state.done))),
-        ("total", state.total.and_then(nonzero)),
-        ("unit", Some(json!(phase.unit))),
+        ("done", Some(json!(done))),
+        ("total", total.and_then(nonzero)),
+        ("unit", Some(json!(unit))),
         ("rows", nonzero(state.rows)),
         ("workers", nonzero(u64::from(state.workers))),
         ("step", step),
         ("loss", loss),
+        ("steps_per_second", training.steps_per_second.map(Value::from)),
+        ("rows_per_second", training.rows_per_second.map(Value::from)),
     ];
     let rounds = state.rounds.map(|(count, unit)| (unit, Some(json!(count))));
     let present_fields = fields.into_iter().chain(rounds).filter_map(|(name, value)| Some((name.to_owned(), value?)));

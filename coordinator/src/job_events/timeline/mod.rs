@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sheaf_cluster_scheduler::id::JobId;
 use sheaf_data_storage::stores::meter::RequestCounts;
 use sheaf_learn_core::algorithm::ProgressMetric;
-use sheaf_model_registry::job_history::{JobActivity, SqlStageSummary, WorkerLane, WorkerTimeline, abbreviate, thin_curve};
+use sheaf_model_registry::job_history::{
+    JobActivity, SqlStageSummary, TrainingStatus, WorkerLane, WorkerTimeline, abbreviate, thin_curve,
+};
 use sheaf_model_registry::job_result::QueryStageMetrics;
 use sheaf_proto::v1;
 use sheaf_sql_distributed::{QueryProgressSnapshot, QueryProgressTracker, QueryWorker, TaskMetricSummary};
@@ -219,6 +221,20 @@ impl JobTimelines {
             curve.truncate(curve.partition_point(|point| point.0 < iteration));
             curve.push((iteration, Some(loss as f32), find("validation_loss").map(|loss| loss as f32)));
             thin_curve(curve);
+        }
+    }
+
+    /// Records the latest optimizer step, and adds its loss to the curve of the steps.
+    pub fn record_optimizer_step(&self, job: &JobId, progress: v1::TrainingProgress) {
+        let v1::TrainingProgress { step, total_steps, epoch, loss, steps_per_second, rows_per_second } = progress;
+        if let Some(recording) = self.lock().jobs.get_mut(job) {
+            let loss = loss.is_finite().then_some(loss as f32);
+            let mut curve = recording.activity.training.take().map(|training| training.curve).unwrap_or_default();
+            curve.truncate(curve.partition_point(|point| point.0 < step));
+            curve.push((step, loss, None));
+            thin_curve(&mut curve);
+            recording.activity.training =
+                Some(TrainingStatus { step, total_steps, epoch, loss, steps_per_second, rows_per_second, curve });
         }
     }
 

@@ -28,6 +28,7 @@ pub async fn describe(backend: &DataBackend, job: &str) -> ApiResult<Value> {
         "job": activity.overview,
         "updated_ms": activity.updated_ms,
         "phases": activity.phases,
+        "training": activity.training,
         "has_report": has_report,
         "has_trials": result.tune.is_some(),
         "run": summarize_run(&settings, &result, activity.curve),
@@ -65,6 +66,7 @@ pub async fn read_log(backend: &DataBackend, job: &str, query: &QueryParameters)
     };
     let (mut lines, search) = (backend.read_log(job).await?, query.search.to_lowercase());
     lines.retain(|line| LEVELS[lowest..].contains(&line.level.as_str()) && line.text.to_lowercase().contains(&search));
+    lines.retain(|line| line.printed || !query.printed);
     let shorten = |line: JobLogLine| json!(JobLogLine { text: abbreviate(&line.text, MAX_MESSAGE_CHARS), ..line });
     Ok(limit_list(250, lines.into_iter().rev().map(shorten).collect()))
 }

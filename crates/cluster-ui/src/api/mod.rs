@@ -40,6 +40,7 @@ pub struct QueryParameters {
     month: String,
     offset: usize,
     level: Option<String>,
+    printed: bool,
     below: Option<u32>,
     metric: Option<String>,
 }

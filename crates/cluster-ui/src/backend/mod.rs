@@ -41,6 +41,8 @@ pub struct JobLogLine {
     pub phase: String,
     pub worker: Option<u64>,
     pub text: String,
+    #[serde(default)]
+    pub printed: bool,
 }
 
 impl DataBackend {
@@ -86,8 +88,8 @@ impl DataBackend {
         let request = v1::GetJobLogRequest { job: job.to_owned(), ..Default::default() };
         let (mut responses, mut lines) = (self.job_client()?.get_job_log(request).await?.into_inner(), Vec::new());
         while let Some(response) = responses.message().await? {
-            let v1::LogLine { time_ms, level, phase, worker, text, .. } = response.line.unwrap_or_default();
-            lines.push(JobLogLine { time_ms, level, phase, worker, text });
+            let v1::LogLine { time_ms, level, phase, worker, text, printed, .. } = response.line.unwrap_or_default();
+            lines.push(JobLogLine { time_ms, level, phase, worker, text, printed });
         }
         Ok(lines)
     }

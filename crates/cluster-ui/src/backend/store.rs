@@ -142,7 +142,7 @@ fn new_overview(id: String, state: &str, submitted_ms: u64) -> JobOverview {
 
 /// Takes a job's outcome from the last line of its log, such as `job failed: REASON`.
 fn apply_final_line(overview: &mut JobOverview, lines: &[JobLogLine]) {
-    let Some((first, last)) = lines.first().zip(lines.last()) else { return };
+    let Some((first, last)) = lines.first().zip(lines.last().filter(|line| !line.printed)) else { return };
     let (outcome, error) =
         last.text.split_once(": ").map_or((last.text.as_str(), None), |(outcome, error)| (outcome, Some(error)));
     if let Some(state @ ("succeeded" | "failed" | "cancelled")) = outcome.strip_prefix("job ") {

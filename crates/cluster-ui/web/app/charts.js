@@ -85,7 +85,7 @@ export const lineChart = (label, series, xAxis, overrides = {}, height = 250) =>
   );
 
 /** Plots lines of the form [name, curve, column], where column 1 is the training loss and 2 the validation loss. */
-export function lossChart(lines) {
+export function lossChart(lines, unit = "iteration") {
   const series = lines
     .map(([name, curve, column], index) => ({
       name,
@@ -94,7 +94,7 @@ export function lossChart(lines) {
     }))
     .filter((line) => line.data.length);
   return series.length
-    ? lineChart("Loss by iteration", series, { type: "value", name: "iteration", minInterval: 1, max: "dataMax" })
+    ? lineChart(`Loss by ${unit}`, series, { type: "value", name: unit, minInterval: 1, max: "dataMax" })
     : empty("The curve appears when training reports this loss.");
 }
 

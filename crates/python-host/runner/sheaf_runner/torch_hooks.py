@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 import torch
 
 from .protocol import UserError
+from .torch_logger import create_logger
 
 _LIGHTNING_CORE = re.compile(r"(lightning\.pytorch|pytorch_lightning)\.core\.")
 START_HOOKS = ("on_fit_start", "on_train_start", "on_train_epoch_start")
@@ -236,7 +237,7 @@ def create_trainer(module: Any) -> Any:
         logging.disable(logging.INFO)
         try:
             kind = type("Trainer", (TrainerView, package.Trainer), loaders)
-            trainer = kind(accelerator="cpu", devices=1, logger=package.loggers.logger.DummyLogger(), **features)
+            trainer = kind(accelerator="cpu", devices=1, logger=create_logger(package), **features)
         finally:
             logging.disable(logging.NOTSET)
         trainer.strategy.connect(module)

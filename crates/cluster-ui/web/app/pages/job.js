@@ -11,6 +11,7 @@ import {
   heading,
   link,
   loaded,
+  meter,
   metricsTable,
   notice,
   omitted,
@@ -32,6 +33,7 @@ import { timelineView } from "../timeline.js";
 import { Tuning } from "./tuning.js";
 
 const LIVE_SECONDS = 2;
+const OUTPUT_LINES = 20;
 
 /** @param {Schemas["Job"]} job */
 function jobAction(job) {
@@ -70,6 +72,33 @@ function phasesTable({ phases, updated_ms }) {
       ["Duration", (phase) => duration(elapsed(phase)), "number"],
     ],
     "Phases appear when the job starts.",
+  );
+}
+
+/** @param {Schemas["Training"]} training */
+function trainingPanel({ step, total_steps, epoch, loss, steps_per_second, rows_per_second, curve }) {
+  return panel(
+    "Training",
+    facts({
+      Step: total_steps ? meter(step, total_steps, `${number(step)} of ${number(total_steps)}`) : number(step),
+      Epoch: number(epoch),
+      Loss: number(loss),
+      "Steps per second": number(steps_per_second),
+      "Rows per second": number(rows_per_second),
+    }),
+    lossChart([["loss of the batch", curve, 1]], "step"),
+  );
+}
+
+function Output({ path, seconds }) {
+  const { data, error } = useApi("Logs", url(`${path}/logs`, { printed: "true" }), seconds);
+  const lines = data?.items.slice(0, OUTPUT_LINES).map((line) => line.text) ?? [];
+  if (!lines.length && !error) return null;
+  return panel(
+    "Output",
+    notice(error),
+    html`<pre role="log" aria-label="Output">${lines.reverse().join("\n")}</pre>`,
+    data?.total > lines.length && link(`${path}?tab=logs`, "See the earlier lines"),
   );
 }
 
@@ -164,6 +193,8 @@ export function JobPage({ segments: [id] }) {
                 ]),
               ),
           ),
+          details.training && trainingPanel(details.training),
+          show(Output),
           panel("Workers", show(Timeline)),
           columns(
             run.metrics.total > 0 && panel("Metrics", metricsTable(run)),

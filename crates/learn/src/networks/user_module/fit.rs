@@ -267,6 +267,13 @@ impl DistributedAlgorithm for ModuleLearner {
                 Ok(AlgorithmProgress::Continue)
             }
             (mut total, Some(progress)) => {
+                let stage = self.store()?.name_stage()?;
+                if progress.repeat_foreign_export(&stage) {
+                    return Ok(AlgorithmProgress::Continue);
+                }
+                if matches!(total, Some(ModulePartial::Exported(_))) {
+                    progress.exporting_stage = stage;
+                }
                 if let Some(ModulePartial::Gradient(sums)) = &mut total {
                     for (index, chunk) in sums.chunks.iter_mut().enumerate() {
                         chunk.store_if_large(self.store()?, progress.locate_chunk(index))?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sheaf_errors::LearnError;
-use sheaf_learn_core::algorithm::{AlgorithmProgress, ProgressMetric};
+use sheaf_learn_core::algorithm::{AlgorithmProgress, BatchProgress, ProgressMetric};
 use sheaf_learn_core::blob::BlobStore;
 use sheaf_learn_core::program::reduce_scatter::ExchangeResources;
 use sheaf_learn_core::shard::DataSplit;
@@ -101,6 +101,8 @@ pub struct ModuleProgress {
     pub warnings: Vec<String>,
     /// The hash of the final weights, once they are stored.
     pub exported_weights: Option<String>,
+    /// The name of the stage that has stored them.
+    pub exporting_stage: String,
     phase: ModulePhase,
     schedule: StepSchedule,
     /// The number of completed steps in all epochs.
@@ -124,6 +126,9 @@ pub struct ModuleProgress {
     best: Option<BestEpoch>,
     /// Whether the last step completed an epoch, including its validation.
     has_new_summary: bool,
+    /// The batch of the last step, if it had one.
+    #[serde(skip)]
+    last_batch: Option<BatchProgress>,
     pub has_validation_rows: bool,
     blob_prefix: String,
     /// The shards that have stored records for the next summary.
@@ -159,6 +164,7 @@ impl ModuleProgress {
             summary: EpochSummary::default(),
             warnings: settings.unused_replicas_warning(shards.len()).into_iter().collect(),
             exported_weights: None,
+            exporting_stage: String::new(),
             phase: ModulePhase::Initialize,
             schedule,
             global_step: 0,
@@ -173,6 +179,7 @@ impl ModuleProgress {
             running_loss: [0.0; 2],
             best: None,
             has_new_summary: false,
+            last_batch: None,
             has_validation_rows: false,
             blob_prefix: String::new(),
             recorded_shards: Vec::new(),
@@ -301,6 +308,7 @@ impl ModuleProgress {
         total: Option<ModulePartial>,
     ) -> Result<AlgorithmProgress, LearnError> {
         self.has_new_summary = false;
+        self.last_batch = None;
         match (self.phase, total) {
             (ModulePhase::Initialize, Some(ModulePartial::Initialized(layout, warnings, values))) => {
                 self.layout = *layout;
@@ -432,7 +440,7 @@ impl ModuleProgress {
             UpdateSettings { weight: sums.loss[1], rows: sums.rows, ..self.describe_update(settings, options, UpdateKind::Step) };
         let compaction = self.choose_compaction();
         self.log.append(compaction, ModuleUpdate { settings: update_settings, chunks: sums.chunks });
-        self.end_step(settings, options, sums.loss)
+        self.end_step(settings, options, sums.loss, sums.rows)
     }
 
     fn apply_round(&mut self, settings: &TrainingSettings, options: &StepOptions, sums: &ModuleSums) -> Result<(), LearnError> {
@@ -441,13 +449,26 @@ impl ModuleProgress {
             outer.step(parameter, sum);
         }
         self.tensors.update_buffers(sums);
-        self.end_step(settings, options, sums.loss)
+        self.end_step(settings, options, sums.loss, sums.rows)
     }
 
-    fn end_step(&mut self, settings: &TrainingSettings, options: &StepOptions, loss: [f64; 2]) -> Result<(), LearnError> {
+    fn end_step(
+        &mut self,
+        settings: &TrainingSettings,
+        options: &StepOptions,
+        loss: [f64; 2],
+        rows: usize,
+    ) -> Result<(), LearnError> {
         add_loss(&mut self.running_loss, loss);
         self.step += 1;
         self.global_step += 1;
+        self.last_batch = Some(BatchProgress {
+            step: self.global_step,
+            total_steps: self.total_steps,
+            epoch: self.summary.epochs + 1,
+            rows: rows as u64,
+            loss: loss[0] / loss[1],
+        });
         if self.step < self.schedule.rounds() && self.global_step < self.total_steps {
             Ok(())
         } else {
@@ -528,13 +549,29 @@ impl ModuleProgress {
         self.phase = ModulePhase::Export;
     }
 
-    /// Returns the metrics of an epoch that has just ended.
-    pub fn report(&self) -> Vec<ProgressMetric> {
-        let EpochSummary { epochs, loss, validation_loss, .. } = self.summary;
-        if !self.has_new_summary {
-            return Vec::new();
+    /// Goes back to the export if another stage has done it, and returns whether it did. A retry inherits the state of a
+    /// failed job, whose weights may have been collected as garbage since.
+    pub fn repeat_foreign_export(&mut self, stage: &str) -> bool {
+        let is_foreign = self.exported_weights.take_if(|_| self.exporting_stage != stage).is_some();
+        if is_foreign {
+            self.phase = ModulePhase::Export;
         }
-        let metrics = [("epochs", Some(f64::from(epochs))), ("loss", Some(loss)), ("validation_loss", validation_loss)];
-        metrics.into_iter().filter_map(|(name, value)| Some(ProgressMetric { name: name.into(), value: value? })).collect()
+        is_foreign
+    }
+
+    /// Returns the metrics of an epoch that has just ended, and those of the last batch.
+    pub fn report(&self) -> Vec<ProgressMetric> {
+        let mut report = Vec::new();
+        if self.has_new_summary {
+            let EpochSummary { epochs, loss, validation_loss, .. } = self.summary;
+            let metrics = [("epochs", Some(f64::from(epochs))), ("loss", Some(loss)), ("validation_loss", validation_loss)];
+            report.extend(
+                metrics.into_iter().filter_map(|(name, value)| Some(ProgressMetric { name: name.into(), value: value? })),
+            );
+        }
+        if let Some(batch) = self.last_batch {
+            batch.append_to(&mut report);
+        }
+        report
     }
 }
