@@ -25,6 +25,7 @@ use sheaf_model_registry::versioned::VersionedRecord;
 
 use crate::catalog::warehouse::Warehouse;
 use crate::jobs::dead_jobs::{self, OUTPUTS_DIR, OutputAccess};
+use crate::jobs::kept_training::{self, TRAINING_DIR};
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// Days without a write after which a `sheaf run` job on another machine is assumed to have been killed.
@@ -35,6 +36,8 @@ const ASSUME_KILLED_AFTER_DAYS: u32 = 7;
 const JOB_HISTORY_DAYS: u32 = 30;
 /// The time after its last use for which an upload or download is retained. Queries and previews leave no GC roots.
 const TRANSFER_RETENTION: Duration = DAY;
+/// The time for which the checkpoint of a failed or cancelled training is retained for a retry.
+const TRAINING_RETENTION: Duration = DAY.saturating_mul(7);
 /// The number of models whose versions are read at the same time.
 const CONCURRENT_MODELS: usize = 8;
 
@@ -267,7 +270,7 @@ impl GarbageCollector<'_> {
     async fn judge_job(
         &mut self,
         job: &String,
-        files: Vec<ObjectEntry>,
+        mut files: Vec<ObjectEntry>,
         markers: JobMarkers,
     ) -> Result<JobVerdict, ExecutionError> {
         let JobMarkers { mut running_marker, has_process_ended, mut roots } = markers;
@@ -301,9 +304,15 @@ impl GarbageCollector<'_> {
         let has_expired =
             !has_staged_files && !has_kept_model && self.policy.jobs.is_some_and(|age| self.all_older_than(&files, age));
         // Remove a job that has ended, is not referenced, and was abandoned or has expired.
-        if !is_unfinished && !self.in_use.contains(job) && (is_abandoned || has_expired) {
+        let is_removed = !is_unfinished && !self.in_use.contains(job) && (is_abandoned || has_expired);
+        // Nothing can retry the job of a killed process.
+        if is_removed || has_process_ended == Some(true) || (!is_unfinished && self.all_older_than(&files, TRAINING_RETENTION)) {
+            self.remove_training(job, &mut files).await?;
+        }
+        if is_removed {
             // Ending the job has changed its files.
-            let files = if has_process_ended == Some(true) { self.store.list(&format!("jobs/{job}")).await? } else { files };
+            let has_changed = has_process_ended == Some(true) && !self.policy.dry_run;
+            let files = if has_changed { self.store.list(&format!("jobs/{job}")).await? } else { files };
             return Ok(JobVerdict::Expired(files));
         }
         // A job that may be running can have written documents that nothing references yet, so move the horizon back to
@@ -318,6 +327,15 @@ impl GarbageCollector<'_> {
             }
         }
         Ok(JobVerdict::Retained { documents: roots.map(|roots| roots.documents).unwrap_or_default(), is_unfinished })
+    }
+
+    /// Removes the training that a job has kept for a retry, from the store and from the list of its files.
+    async fn remove_training(&mut self, job: &str, files: &mut Vec<ObjectEntry>) -> Result<(), ExecutionError> {
+        let is_kept = |file: &mut ObjectEntry| file.name.split_once('/').is_some_and(|(name, _)| name == TRAINING_DIR);
+        let kept: Vec<ObjectEntry> = files.extract_if(.., is_kept).collect();
+        self.summary.files += kept.len() as u64;
+        self.summary.bytes += kept.iter().map(|file| file.bytes).sum::<u64>();
+        if kept.is_empty() || self.policy.dry_run { Ok(()) } else { kept_training::remove_training(self.store, job).await }
     }
 
     /// Removes the expired versions of a model with their exports, and marks the documents of the other versions.

@@ -10,6 +10,9 @@
 //!
 //! An object is named `HASH-STAGE-EPOCH`, so a deposed leader cannot delete one that its successor wrote. Older
 //! releases named it `HASH`.
+//!
+//! The checkpoints of a module's training have a *key*. They are always objects, and [`kept_training`] keeps them for a
+//! retry.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,6 +35,7 @@ use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::crash;
 use crate::driver::stage_aggregator::ResumePoint;
+use crate::jobs::kept_training;
 use crate::stages::aggregator_handle::{AggregatorCommand, StageAggregator};
 use crate::stages::stage_progress::{CheckpointSchedule, StagePosition, StageSnapshot};
 
@@ -69,12 +73,24 @@ pub(super) fn checkpoint_directory(context: &CoordinatorContext, job: &JobId) ->
 }
 
 fn location(context: &CoordinatorContext, job: &JobId, name: &str) -> String {
-    format!("{}/{name}", checkpoint_directory(context, job))
+    let has_key = name.split('-').count() == 4;
+    match has_key {
+        true => join(&context.store_root, &format!("{}/{name}", kept_training::checkpoint_directory(&job.0))),
+        false => format!("{}/{name}", checkpoint_directory(context, job)),
+    }
 }
 
 /// Returns whether the content of an object has the hash that its name starts with.
 fn matches_name(bytes: &[u8], name: &str) -> bool {
     hash_bytes(bytes) == name.split_once('-').map_or(name, |(hash, _)| hash)
+}
+
+/// Verifies and decodes the content of an object.
+pub(super) fn decode_object(bytes: &[u8], name: &str) -> Result<ResumePoint, String> {
+    if !matches_name(bytes, name) {
+        return Err(format!("{name} is corrupt: its content does not match its hash"));
+    }
+    decode(bytes)
 }
 
 /// Reads a checkpoint. The error is a user-facing explanation of why it cannot be used.
@@ -85,10 +101,7 @@ pub async fn load(context: &CoordinatorContext, job: &JobId, record: &Checkpoint
             let location = location(context, job, name);
             let bytes = context.execution.stores.get(&location).await;
             let bytes = bytes.map_err(|e| sheaf_errors::format_error_chain(&e))?;
-            if !matches_name(&bytes, name) {
-                return Err(format!("{location} is corrupt: its content does not match its hash"));
-            }
-            decode(&bytes)
+            decode_object(&bytes, name)
         }
     }
 }
@@ -98,6 +111,7 @@ pub struct CheckpointWriter {
     context: CoordinatorContext,
     stage: StageId,
     schedule: Option<Arc<CheckpointSchedule>>,
+    key: Option<String>,
     /// The name of the checkpoint object that the log currently points to.
     current_object: Option<String>,
 }
@@ -108,13 +122,14 @@ impl CheckpointWriter {
         context: CoordinatorContext,
         stage: StageId,
         schedule: Option<Arc<CheckpointSchedule>>,
+        key: Option<String>,
         resumed_from: Option<&CheckpointRecord>,
     ) -> Self {
         let current_object = match resumed_from.map(|record| &record.state) {
             Some(CheckpointLocation::Object { hash, .. }) => Some(hash.clone()),
             Some(CheckpointLocation::Inline(_)) | None => None,
         };
-        Self { context, stage, schedule, current_object }
+        Self { context, stage, schedule, key, current_object }
     }
 
     /// Writes a checkpoint for each state that the stage thread serializes. Returns only if writing to the log fails or
@@ -144,10 +159,11 @@ impl CheckpointWriter {
         let (start, step) = (Instant::now(), snapshot.step);
         let bytes = Bytes::from(encode(snapshot));
         let size = bytes.len();
-        let (state, object) = if size <= MAX_INLINE_CHECKPOINT_BYTES {
+        let (state, object) = if size <= MAX_INLINE_CHECKPOINT_BYTES && self.key.is_none() {
             (CheckpointLocation::Inline(bytes.to_vec()), None)
         } else {
-            let name = format!("{}-{}-{}", hash_bytes(&bytes), self.stage.number, self.context.epoch);
+            let suffix = self.key.as_ref().map_or_else(String::new, |key| format!("-{key}"));
+            let name = format!("{}-{}-{}{suffix}", hash_bytes(&bytes), self.stage.number, self.context.epoch);
             let location = location(&self.context, &self.stage.job, &name);
             let result = self.context.execution.stores.put_atomic(&location, bytes.clone()).await;
             result.map_err(|e| CheckpointError::Store(sheaf_errors::format_error_chain(&e)))?;

@@ -27,10 +27,8 @@ use super::stage_runner::StageRunner;
 use super::tune::stacking::{self, StackedTrial};
 use super::{JobDriver, phases};
 use crate::driver::evaluation_requests::params_with_seed;
+use crate::jobs::kept_training::TRAIN_PHASE;
 use crate::jobs::validate::{EARLY_STOPPING, stops_early};
-
-/// The name of the phase that trains the final model.
-pub(super) const TRAIN_PHASE: &str = "train";
 
 /// Fits the features and the model of each member of an ensemble on all training rows.
 pub(super) async fn train_ensemble(

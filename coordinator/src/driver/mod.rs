@@ -24,6 +24,7 @@ mod forecast_backtest;
 mod forecast_series;
 mod forecast_summary;
 mod holdout;
+mod inherited_training;
 mod inner_holdout;
 mod job_report;
 mod job_rows;
@@ -67,6 +68,7 @@ use sheaf_cluster_scheduler::replicated_state::{CheckpointRecord, ClusterLogEntr
 use sheaf_cluster_scheduler::stage::StagePlan;
 use sheaf_cluster_scheduler::{SchedulerEvent, ShareClaim};
 use sheaf_data_features::fitted::blobs::BlobLocations;
+use sheaf_data_features::pipeline::artifact::PythonProvenance;
 use sheaf_data_features::stage_spec::{StageSpecWriter, StageSpecification};
 use sheaf_data_storage::gc_roots::{RUNNING_FILE, RunningMarker};
 use sheaf_data_storage::process_identity::ProcessIdentity;
@@ -89,6 +91,7 @@ use crate::catalog::shared::SharedRead;
 use crate::clock::now;
 use crate::context::CoordinatorContext;
 use crate::event_loop::{FinishedStage, LoopInput, StageLaunch};
+use crate::jobs::kept_training;
 use crate::stages::stage_progress::{CheckpointSchedule, StagePosition};
 use crate::stages::stage_timings::StageTimings;
 use crate::{crash, tenancy};
@@ -143,6 +146,10 @@ struct JobDriver {
     job: JobId,
     /// The first job in the chain of retries, if this is a retry.
     first_job: Option<String>,
+    /// The job that this one retries.
+    retry_of: Option<String>,
+    /// The code and the packages with which the job trains.
+    python: Option<PythonProvenance>,
     /// The tables that the job changes.
     table_outputs: Vec<crate::catalog::outputs::TableOutput>,
     /// Whether an earlier driver or job may have done some of the work, even if the journal does not show it.
@@ -270,6 +277,8 @@ impl JobDriver {
             context,
             job,
             first_job: spec.first_job,
+            retry_of: spec.retry_of,
+            python: None,
             table_outputs: spec.table_outputs,
             namespace: record.namespace,
             submitted_by: spec.submitted_by,
@@ -321,6 +330,9 @@ impl JobDriver {
         // This includes a violated check, since a retry would otherwise get the same failed rows.
         if uses_python {
             user_code::remove_results(&driver).await;
+        }
+        if driver.python.is_some() {
+            Box::pin(inherited_training::remove_trainings(&driver)).await;
         }
         Ok(output)
     }
@@ -384,6 +396,11 @@ impl JobDriver {
             None => info!(job = %self.job, phase, step, "{text}"),
         }
         self.emit(WatchEvent::Log(v1::LogLine { level: level.to_owned(), phase, step, text, ..Default::default() }));
+    }
+
+    /// Shows a message to watchers, and writes it to the job log.
+    fn note(&self, text: String) {
+        self.emit(WatchEvent::Note(v1::Note { text }));
     }
 
     /// Adds a warning to the result and sends it to watchers. Duplicates are ignored.
@@ -541,14 +558,23 @@ impl JobDriver {
         }
         let phase = self.phase_name();
         let stage = StageId { job: self.job.clone(), number };
-        let (resume, record) = if use_checkpoints { self.load_checkpoint(&stage).await } else { Default::default() };
+        let (mut resume, record) = if use_checkpoints { self.load_checkpoint(&stage).await } else { Default::default() };
+        let key = inherited_training::compute_key(self, &spec)?;
+        if let (Some(key), None) = (&key, &record) {
+            resume = Box::pin(inherited_training::inherit(self, number, key)).await?;
+        }
+        let job_directory = match key {
+            Some(_) => self.context.registry.json_store().location(&kept_training::training_directory(&self.job.0)),
+            None => self.temporary_directory(),
+        };
         let schedule = use_checkpoints.then(|| Arc::new(CheckpointSchedule::new(self.context.checkpoint_interval)));
-        let checkpoint_writer = CheckpointWriter::new(self.context.clone(), stage.clone(), schedule.clone(), record.as_ref());
+        let checkpoint_writer =
+            CheckpointWriter::new(self.context.clone(), stage.clone(), schedule.clone(), key, record.as_ref());
         let (step, reports) = (resume.step, resume.reports.clone());
         let (position, position_receiver) =
             watch::channel(StagePosition { step, earlier_reports: reports.len(), reports, snapshot: None });
-        let (store, job_directory) = (self.context.store_root.clone(), self.temporary_directory());
-        let blobs = BlobLocations { store, job_directory, stage: number, keeps_model: phase == fitting::TRAIN_PHASE };
+        let store = self.context.store_root.clone();
+        let blobs = BlobLocations { store, job_directory, stage: number, keeps_model: phase == kept_training::TRAIN_PHASE };
         let spec = spec.with_blob_locations(blobs);
         let held_spec = self.spec_writer.hold(&self.context.documents, &spec)?;
         let work = self.context.execution.stores.meter().begin();

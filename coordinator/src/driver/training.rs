@@ -41,6 +41,8 @@ pub(super) async fn run(
     python: Option<PythonProvenance>,
     mut report: JobReportBuilder,
 ) -> Result<DriverOutput, ExecutionError> {
+    driver.python.clone_from(&python);
+
     // Fit the features, and select the candidate to train.
     let search = expanded.with_adaptive_defaults(rows.dataset.rows());
     let warm_start_model = load_warm_start_model(driver).await?;

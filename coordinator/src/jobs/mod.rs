@@ -4,6 +4,7 @@ pub mod dead_jobs;
 pub(crate) mod evaluation_view;
 pub(crate) mod job_activity;
 pub mod job_log;
+pub(crate) mod kept_training;
 pub(crate) mod keyed_slots;
 pub(crate) mod placement;
 pub(crate) mod stored_outcome;

@@ -168,6 +168,9 @@ impl LeaderTerm {
         let last_task = runtime.handle.spawn(async move {
             if flush_logs {
                 job_log::flush(&context).await;
+                if !context.is_durable {
+                    Box::pin(crate::jobs::kept_training::remove_all_trainings(&context)).await;
+                }
                 let Some(schedule) = backups else { return };
                 let saved = tokio::time::timeout(LAST_BACKUP_TIMEOUT, schedule.save(&context, &AtomicU64::new(0))).await;
                 if let Err(error) = saved.map_err(ExecutionError::internal).flatten() {
