@@ -51,7 +51,7 @@ use crate::compute_result::ComputeResult;
 pub use crate::error::ShardFault;
 use crate::error::retryable;
 use crate::resources::WorkerResources;
-use crate::user_code::AlgorithmCalls;
+use crate::user_code::{AlgorithmCalls, RowKeyReader};
 use file_pages::StagePages;
 use iterative_stage::{FetchedStepInput, IterativeStage, PartEncoder};
 use timing::elapsed_nanos;
@@ -128,7 +128,12 @@ impl StageRunner {
             }
             StageSpecification::Algorithm { dataset, encoding: view, algorithm: program, blobs } => {
                 let mut program = sheaf_learn::registry::build_with_simd(&program, resources.instruction_set)?;
-                let calls = Arc::new(AlgorithmCalls::new(resources.execution.user_code.clone()));
+                let dataset = pages.attach(dataset)?;
+                let has_python = resources.execution.user_code.scope.job.is_some();
+                let keys = has_python.then(|| {
+                    RowKeyReader::new(dataset.clone(), &view, resources.execution.clone(), resources.io_runtime.clone())
+                });
+                let calls = Arc::new(AlgorithmCalls::new(resources.execution.user_code.clone(), keys));
                 if let Some(blobs) = blobs {
                     let store = open_blobs(blobs.clone());
                     view.models().for_each(|model| model.kind().attach_blob_store(&store));
@@ -136,7 +141,6 @@ impl StageRunner {
                     let store = blobs.open(&resources.execution.stores, user_code, resources.io_runtime.clone());
                     program = attach_blob_store(program, store, &resources).await?;
                 }
-                let dataset = pages.attach(dataset)?;
                 (
                     dataset.without_paged_files().shard_count(),
                     StageKind::Iterative(Arc::new(IterativeStage::open(dataset, *view, program, calls, &resources).await?)),

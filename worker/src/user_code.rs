@@ -2,6 +2,7 @@
 //!
 //! A call blocks its thread, possibly until it times out. Each job with Python code therefore has its own compute threads.
 
+mod row_keys;
 mod stage_hosts;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,6 +22,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};
 use tracing::{debug, warn};
 
+pub(crate) use self::row_keys::RowKeyReader;
 pub(crate) use self::stage_hosts::{AlgorithmCalls, StageCalls};
 use crate::cache::ShardCache;
 use crate::control_client::wrap_report;

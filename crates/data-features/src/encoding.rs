@@ -45,6 +45,7 @@ pub(crate) use compiled::{ColumnReader, column_reader, null_role_error};
 pub(crate) use predictor::ModelPredictor;
 pub(crate) use row_fingerprints::is_fingerprinted_as_number;
 pub(crate) use row_labels::find_label_columns;
+pub use row_labels::{describe_row, list_label_columns};
 pub use shard_builder::ShardBuilder;
 
 /// Specifies how prepared rows are encoded for a learner, statistic or metric.

@@ -171,6 +171,22 @@ pub struct UserCodeReply {
 pub trait UserCodeHost: Debug + Send + Sync {
     /// Runs a request, and blocks until it has finished. It can be called from any thread.
     fn call(&self, scope: &UserCodeScope, request: UserCodeRequest<'_>) -> Result<UserCodeReply, UserCodeError>;
+
+    /// Returns the key of a row for an error message, if this host serves a stage that can read it.
+    fn describe_row(&self, _row: ShardRow) -> Option<String> {
+        None
+    }
+}
+
+/// A row of an encoded shard.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ShardRow {
+    /// The index of the shard.
+    pub shard: u32,
+    /// The number of its rows, which tells it from a selection of them.
+    pub shard_rows: usize,
+    /// The position in the shard.
+    pub row: usize,
 }
 
 /// A host together with the scope of its calls. The default runs nothing.

@@ -73,6 +73,8 @@ class HandlerClient:
 
     def answer(self, file, message, *payloads):
         [(kind, index)] = message.items()
+        if kind == "describe_row":
+            return []
         if kind == "write_snapshot":
             self.snapshot[index] = bytes(payloads[0])
             return []

@@ -4,8 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sheaf_errors::UserCodeError;
-use sheaf_model_spec::user_code::{UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeRunner, UserCodeScope};
+use sheaf_model_spec::user_code::{ShardRow, UserCodeHost, UserCodeReply, UserCodeRequest, UserCodeRunner, UserCodeScope};
 use tokio_util::sync::CancellationToken;
+
+use super::row_keys::RowKeyReader;
 
 /// Rejects the calls of a closed stage, whose compute threads cannot be interrupted otherwise.
 #[derive(Debug)]
@@ -28,13 +30,15 @@ impl UserCodeHost for StageCalls {
 #[derive(Debug)]
 pub(crate) struct AlgorithmCalls {
     runner: UserCodeRunner,
+    /// It is absent in a job without Python code.
+    keys: Option<RowKeyReader>,
     failure: Mutex<Option<UserCodeError>>,
     failure_count: AtomicU64,
 }
 
 impl AlgorithmCalls {
-    pub(crate) fn new(runner: UserCodeRunner) -> Self {
-        Self { runner, failure: Mutex::default(), failure_count: AtomicU64::new(0) }
+    pub(crate) fn new(runner: UserCodeRunner, keys: Option<RowKeyReader>) -> Self {
+        Self { runner, keys, failure: Mutex::default(), failure_count: AtomicU64::new(0) }
     }
 
     /// Removes and returns the failure. If there is one, the step's partials must be discarded.
@@ -59,5 +63,9 @@ impl UserCodeHost for AlgorithmCalls {
             self.failure_count.fetch_add(1, Ordering::Relaxed);
             self.lock_failure().get_or_insert(error).clone()
         })
+    }
+
+    fn describe_row(&self, row: ShardRow) -> Option<String> {
+        self.keys.as_ref()?.describe(row)
     }
 }

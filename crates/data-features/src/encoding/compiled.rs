@@ -165,6 +165,20 @@ impl CompiledEncoding {
         self.encode_permuted(shard, group_by_split)
     }
 
+    /// Returns the position in the prepared shard of each row that [`Self::encode`] returns.
+    pub fn trace_rows(&self, shard: &PreparedShard) -> Result<Vec<usize>, FitError> {
+        let mut positions: Vec<usize> = match self.row_mask(&shard.batch)? {
+            Some(mask) => mask.values().set_indices().collect(),
+            None => (0..shard.batch.num_rows()).collect(),
+        };
+        let (_, layout) = self.encode_permuted(shard, |assignment| {
+            let permutation = group_by_split(assignment);
+            positions = permutation.apply(std::mem::take(&mut positions));
+            permutation
+        })?;
+        Ok(layout.fold_window(self.spec.held_out_fold).map_or_else(Vec::new, |(rows, _)| positions[rows].to_vec()))
+    }
+
     /// Encodes one shard in its original row order, ignoring the splits.
     pub(crate) fn encode_in_order(&self, shard: &PreparedShard) -> Result<EncodedShard, FitError> {
         self.encode_permuted(shard, SplitPermutation::identity).map(|(encoded, _)| encoded)

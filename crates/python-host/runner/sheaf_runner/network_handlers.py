@@ -6,8 +6,9 @@ and each block sets their buffers and seeds, so no reply depends on earlier call
 
 from __future__ import annotations
 
+import contextlib
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import numpy as np
@@ -15,6 +16,7 @@ import numpy as np
 from .network_adapter import ChangedParametersError
 from .network_batches import Batch, take_rows
 from .network_cache import construct, find_trained, hash_arrays, open_replica
+from .network_failures import describe_row, name_failing_row
 from .network_gradients import SparseRows, add_gradients, halve, to_dense
 from .network_outputs import check_rows_are_independent, declare_columns, encode_columns, predict_columns
 from .network_replica import Replica
@@ -48,7 +50,7 @@ def initialize(request: Request) -> Reply:
 
 
 def _try_network(request: Request) -> Reply:
-    with open_replica(request) as replica:
+    with open_replica(request) as replica, _read_rows(replica, request, replica.network.compute_gradients) as rows:
         network = replica.network
         if not network.parameters:
             raise UserError("the network has no trainable parameters; check `freeze`")
@@ -57,7 +59,6 @@ def _try_network(request: Request) -> Reply:
             print(
                 f"the module has {count:,} trainable parameters; a worker needs about {size / 2**30:.1f} GiB per thread"
             )
-        rows = _decode_rows(replica, request)
         block_rows = _plan_blocks(replica, request, rows)
         batch = _take_block(replica, rows, block_rows or request.arguments["block_rows"])
         layout: dict[str, Any] = {"whole_block_rows": block_rows, "output_columns": []}
@@ -87,8 +88,8 @@ def _try_network(request: Request) -> Reply:
 
 def compute_gradients(request: Request) -> Reply:
     """Returns the sums of loss and weight, and the chunks of the summed gradient, which end with the records."""
-    with open_replica(request) as replica:
-        total, sums = _sum_gradients(replica, _iterate_blocks(replica, request))
+    with open_replica(request) as replica, _read_rows(replica, request, replica.network.compute_gradients) as rows:
+        total, sums = _sum_gradients(replica, _iterate_blocks(replica, request, rows))
     layout = request.arguments["gradient"]
     *chunks, last = replica.find_codec(layout["tables"]).encode(sums, layout["chunk_ends"])
     return Reply(total, [*chunks, b"".join([last, *replica.network.records])])
@@ -96,8 +97,8 @@ def compute_gradients(request: Request) -> Reply:
 
 def compute_dense_gradients(request: Request) -> Reply:
     """For local SGD, returns the sums of loss and weight, of each gradient, and of the buffers' changes."""
-    with open_replica(request) as replica:
-        total, sums = _sum_gradients(replica, _iterate_blocks(replica, request))
+    with open_replica(request) as replica, _read_rows(replica, request, replica.network.compute_gradients) as rows:
+        total, sums = _sum_gradients(replica, _iterate_blocks(replica, request, rows))
     dense = [b"" if gradient is None else gradient for gradient in map(to_dense, sums, replica.network.sizes)]
     return Reply(total, [*dense, sums[-1]])
 
@@ -112,8 +113,11 @@ def write_snapshot(request: Request) -> Reply:
 def evaluate(request: Request) -> Reply:
     """Returns the sums of loss and weight of validation or test rows, and their records."""
     total, split = np.zeros(2), request.arguments["split"]
-    with open_replica(request, split) as replica:
-        for index, batch in enumerate(_iterate_blocks(replica, request), request.arguments["first_block"]):
+    with (
+        open_replica(request, split) as replica,
+        _read_rows(replica, request, lambda block: replica.network.evaluate(block, split)) as rows,
+    ):
+        for index, batch in enumerate(_iterate_blocks(replica, request, rows), request.arguments["first_block"]):
             replica.network.block_index = index
             total += replica.network.evaluate(batch, split)
         replica.network.block_index = 0
@@ -154,17 +158,22 @@ def predict(request: Request) -> Reply:
     complete = np.flatnonzero(~np.any([np.zeros(count, bool), *missing.values()], axis=0))
     scores = np.full((count, network.schema.outputs), np.nan, np.float32)
     records: list[Any] = [None] * count
+
+    def predict_block(block: Batch) -> Any:
+        return predict_columns(network, block, columns) if columns else network.predict(block)
+
     for start in range(0, len(complete), block_rows := request.arguments["block_rows"]):
         rows = complete[start : start + block_rows]
         network.seed(0)
         network.write_buffers(replica.buffers)
-        # Kernels round differently for different shapes, so the rows are repeated until they fill a block.
-        padded = take_rows(batch, np.resize(rows, block_rows))
+        with name_failing_row(request, network, batch, predict_block, rows):
+            # Kernels round differently for different shapes, so the rows are repeated until they fill a block.
+            outputs = predict_block(take_rows(batch, np.resize(rows, block_rows)))
         if columns:
-            for row, record in zip(rows, predict_columns(network, padded, columns), strict=False):
+            for row, record in zip(rows, outputs, strict=False):
                 records[row] = record
         else:
-            scores[rows] = network.predict(padded)[: len(rows)]
+            scores[rows] = outputs[: len(rows)]
             if not np.isfinite(scores[rows]).all():
                 raise UserError("the network returned NaN or infinity for a row whose features are finite")
     return Reply(payloads=[encode_columns(records, columns) if columns else scores.ravel()])
@@ -174,11 +183,12 @@ def sum_metrics(request: Request) -> Reply:
     """Returns the numerator and the denominator of each metric of a trained network."""
     replica = find_trained(request)
     totals: dict[str, Any] = {}
-    for batch in _iterate_blocks(replica, request):
-        for name, sums in replica.network.sum_metrics(batch).items():
-            if not np.isfinite(sums).all():
-                raise UserError(f"the metric `{name}` is not finite for a block; leave it out if no row counts")
-            totals[name] = np.add(totals.get(name, 0.0), sums).tolist()
+    with _read_rows(replica, request, replica.network.sum_metrics) as rows:
+        for batch in _iterate_blocks(replica, request, rows):
+            for name, sums in replica.network.sum_metrics(batch).items():
+                if not np.isfinite(sums).all():
+                    raise UserError(f"the metric `{name}` is not finite for a block; leave it out if no row counts")
+                totals[name] = np.add(totals.get(name, 0.0), sums).tolist()
     return Reply(totals)
 
 
@@ -298,17 +308,21 @@ def _check_loss(total: Any) -> Any:
     return total.tolist()
 
 
-def _decode_rows(replica: Replica, request: Request) -> Batch:
+@contextlib.contextmanager
+def _read_rows(replica: Replica, request: Request, compute: Callable[[Batch], Any]) -> Iterator[Batch]:
+    """Provides the labeled rows of a request. After an exception, `compute` is tried on them to find a damaged one."""
     count = sum(rows for rows, _ in request.arguments["blocks"])
     batch, missing = replica.network.decoder.decode(request.payloads[1:], count)
-    for subject in missing:
-        raise UserError(f"{subject} is missing or infinite in a row; add an `impute` step, or fill it in `prepare`")
-    return batch
+    for subject, mask in missing.items():
+        row = describe_row(request, mask.argmax()) or "a row"
+        raise UserError(f"{subject} is missing or infinite in {row}; add an `impute` step, or fill it in `prepare`")
+    with name_failing_row(request, replica.network, batch, compute):
+        yield batch
 
 
-def _iterate_blocks(replica: Replica, request: Request) -> Iterator[Batch]:
-    """Yields the labeled rows of each block, after setting its seed and buffers."""
-    batch, start = _decode_rows(replica, request), 0
+def _iterate_blocks(replica: Replica, request: Request, batch: Batch) -> Iterator[Batch]:
+    """Yields the rows of each block, after setting its seed and buffers."""
+    start = 0
     for rows, seed in request.arguments["blocks"]:
         replica.network.seed(seed)
         replica.network.write_buffers(replica.buffers)

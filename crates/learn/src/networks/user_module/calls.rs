@@ -13,7 +13,7 @@ use sheaf_learn_core::shard::{DataSplit, EncodedSchema, EncodedShard, FeatureKin
 use sheaf_model_spec::task::PredictionTask;
 use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment, RawColumn, UserCodeReply, UserCodeRequest, UserCodeRunner};
 
-use super::callbacks::TensorAccess;
+use super::callbacks::{ModuleCallbacks, RowLocator, TensorAccess};
 use super::gradients::GradientLayout;
 use super::step_options::{StepOptions, TrainingPosition};
 use crate::networks::input_scales::InputScales;
@@ -88,7 +88,7 @@ impl ModuleDefinition {
     /// Constructs the module in a subprocess, and returns its size.
     pub fn measure(self, schema: &EncodedSchema, runner: &UserCodeRunner) -> Result<ModuleMemory, LearnError> {
         let caller = ModuleCaller::new(self, schema);
-        read_result(&caller.call(runner, "measure", &CallArguments::default(), &[], TensorAccess::Weights(&[]))?)
+        read_result(&caller.call(runner, "measure", &CallArguments::default(), &[], &|_| None, TensorAccess::Weights(&[]))?)
     }
 }
 
@@ -165,6 +165,7 @@ impl ModuleCaller {
         handler: &str,
         arguments: &CallArguments<'_>,
         rows: &[Vec<u8>],
+        locate_row: RowLocator<'_>,
         tensors: TensorAccess<'_>,
     ) -> Result<UserCodeReply, UserCodeError> {
         let arguments = serde_json::value::to_raw_value(arguments).expect("the arguments are plain data");
@@ -176,7 +177,7 @@ impl ModuleCaller {
             arguments: &arguments,
             bundles: self.definition.files.as_slice(),
             payloads: &payloads,
-            callback: Some(&tensors),
+            callback: Some(&ModuleCallbacks { runner, tensors, locate_row }),
             is_memoized: false,
         })
     }

@@ -15,7 +15,7 @@ use sheaf_numeric::partial::MergeablePartial;
 use sheaf_numeric::philox::RandomStream;
 use sheaf_numeric::simd::SimdLevel;
 
-use super::callbacks::TensorAccess;
+use super::callbacks::{RowLocator, TensorAccess, address_row};
 use super::calls::{
     BLOCKS_PER_CALL, CallArguments, ModuleCaller, ModuleDefinition, cut_into_blocks, malformed_reply_error, read_result,
     read_schema_scales,
@@ -107,6 +107,7 @@ impl ModuleModel {
         handler: &str,
         blocks: Vec<(usize, u32)>,
         payloads: &[Vec<u8>],
+        locate_row: RowLocator<'_>,
     ) -> Result<UserCodeReply, LearnError> {
         let arguments = CallArguments {
             blocks,
@@ -116,7 +117,7 @@ impl ModuleModel {
             ..CallArguments::default()
         };
         let weights = TensorAccess::Weights(self.load_weights()?);
-        Ok(caller.call(&self.store()?.user_code(), handler, &arguments, payloads, weights)?)
+        Ok(caller.call(&self.store()?.user_code(), handler, &arguments, payloads, locate_row, weights)?)
     }
 }
 
@@ -169,7 +170,7 @@ impl ModelKind for ModuleModel {
     /// Also constructs the module in a subprocess, by scoring no rows.
     fn load_all_blobs(&self) -> Result<(), LearnError> {
         let caller = ModuleCaller::new((*self.definition).clone(), &EncodedSchema::default());
-        self.call(&caller, "predict", Vec::new(), &[]).map(drop)
+        self.call(&caller, "predict", Vec::new(), &[], &|_| None).map(drop)
     }
 
     fn uses_python(&self) -> bool {
@@ -203,8 +204,9 @@ impl ModuleScorer {
         for start in rows.clone().step_by(BLOCKS_PER_CALL * block_rows) {
             let end = rows.end.min(start + BLOCKS_PER_CALL * block_rows);
             let blocks = (start..end).step_by(block_rows).map(|first| (block_rows.min(end - first), 0)).collect();
-            outputs
-                .extend(self.model.call(&self.caller, "predict", blocks, &self.encode_rows(shard, start..end, &[])?)?.payloads);
+            let payloads = self.encode_rows(shard, start..end, &[])?;
+            let locate_row = |position: usize| Some(address_row(shard, start + position));
+            outputs.extend(self.model.call(&self.caller, "predict", blocks, &payloads, &locate_row)?.payloads);
         }
         Ok(outputs)
     }
@@ -243,7 +245,9 @@ impl ModelScorer for ModuleScorer {
             let targets: Vec<_> = weights.map(|weight| TrainingTarget { target: 0.0, weight, offset: 0.0 }).collect();
             let blocks =
                 blocks.iter().map(|block| (block.len(), seeds.bits((block.start - rows.start) as u128) as u32)).collect();
-            let reply = self.model.call(&self.caller, "sum_metrics", blocks, &self.encode_rows(shard, range, &targets)?)?;
+            let payloads = self.encode_rows(shard, range.clone(), &targets)?;
+            let locate_row = |position: usize| Some(address_row(shard, range.start + position));
+            let reply = self.model.call(&self.caller, "sum_metrics", blocks, &payloads, &locate_row)?;
             total.merge(read_result(&reply)?);
         }
         Ok(total)

@@ -5,12 +5,13 @@ use std::ops::Range;
 use sheaf_errors::LearnError;
 use sheaf_learn_core::algorithm::merge_into;
 use sheaf_learn_core::blob::{BlobStore, pack_arrays, unpack_list};
+use sheaf_learn_core::program::{decode, encode};
 use sheaf_learn_core::shard::{DataSplit, EncodedShard};
-use sheaf_model_spec::user_code::UserCodeReply;
+use sheaf_model_spec::user_code::{ShardRow, UserCodeReply};
 use sheaf_numeric::philox::RandomStream;
 
 use super::batches::RowBlock;
-use super::callbacks::TensorAccess;
+use super::callbacks::{TensorAccess, address_row};
 use super::calls::{BLOCKS_PER_CALL, CallArguments, ModuleCaller, cut_into_blocks, malformed_reply_error, read_result};
 use super::float_bytes::FloatBytes;
 use super::gradients::{ChunkPosition, GradientChunk, GradientSums};
@@ -103,10 +104,11 @@ impl ShardStep<'_> {
         format!("{}-{}-{shard}", self.input.blob_prefix, split.name())
     }
 
-    /// Stores the payloads of each row that a block of another shard may need.
+    /// Stores the address and the payloads of each row that a block of another shard may need.
     fn lend_rows(&self) -> Result<(), LearnError> {
         let mut payloads: Vec<Vec<u8>> = Vec::new();
         for row in 0..self.count_rows().min(self.block_rows - 1) {
+            payloads.push(encode(&self.locate_own_row(row)));
             payloads.extend(self.encode_rows(row..row + 1)?);
         }
         self.store.write_temporary(&self.name_blob(DataSplit::Train, self.shard.index), pack_arrays(&payloads))
@@ -171,12 +173,41 @@ impl ShardStep<'_> {
             }
             for &(shard, rows) in &block.borrowed {
                 let blob = self.store.read_temporary(&self.name_blob(DataSplit::Train, shard))?;
-                for (position, part) in unpack_list((*blob).as_ref(), rows * count)?.into_iter().enumerate() {
-                    payloads[position % count].extend_from_slice(part);
+                for row in unpack_list((*blob).as_ref(), rows * (1 + count))?.chunks(1 + count) {
+                    payloads.iter_mut().zip(&row[1..]).for_each(|(payload, part)| payload.extend_from_slice(part));
                 }
             }
         }
         Ok(payloads)
+    }
+
+    /// Returns the address of the row at a position of the split or, in training, of its permutation.
+    fn locate_own_row(&self, position: usize) -> Option<ShardRow> {
+        let index = match self.input.split() {
+            DataSplit::Train => *self.shard_state.row_indices(position..position + 1).first()? as usize,
+            _ => position,
+        };
+        Some(address_row(self.shard, self.shard.range(self.input.split()).start + index))
+    }
+
+    /// Returns the address of a row in the result of [`Self::encode_blocks`].
+    fn locate_row(&self, blocks: &[RowBlock], mut position: usize) -> Option<ShardRow> {
+        for block in blocks {
+            if position < block.rows.len() {
+                return self.locate_own_row(block.rows.start + position);
+            }
+            position -= block.rows.len();
+            for &(shard, rows) in &block.borrowed {
+                if position < rows {
+                    let arrays_per_row = 1 + self.encode_rows(0..0).ok()?.len();
+                    let blob = self.store.read_temporary(&self.name_blob(DataSplit::Train, shard)).ok()?;
+                    let arrays = unpack_list((*blob).as_ref(), position * arrays_per_row + 1).ok()?;
+                    return decode("address of a row", arrays.last()?).ok()?;
+                }
+                position -= rows;
+            }
+        }
+        None
     }
 
     fn call(&self, handler: &str, blocks: &[RowBlock], tensors: TensorAccess<'_>) -> Result<UserCodeReply, LearnError> {
@@ -209,7 +240,8 @@ impl ShardStep<'_> {
             log: if let TensorAccess::Log(log, _) = tensors { Some([log.snapshot_step, log.end_step()]) } else { None },
             ..arguments
         };
-        Ok(self.caller.call(&self.store.user_code(), handler, &arguments, payloads, tensors)?)
+        let locate_row = |position: usize| self.locate_row(blocks, position);
+        Ok(self.caller.call(&self.store.user_code(), handler, &arguments, payloads, &locate_row, tensors)?)
     }
 
     fn compute_gradients(&self, blocks: &[RowBlock]) -> Result<GradientSums, LearnError> {
