@@ -208,6 +208,7 @@ impl PinnedTableProvider {
             | TableFormat::Orc
             | TableFormat::Excel
             | TableFormat::Text
+            | TableFormat::Webdataset
             | TableFormat::Libsvm => table.scan_rows(state, self.format, columns, limit),
         }
     }

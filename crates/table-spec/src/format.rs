@@ -30,6 +30,8 @@ pub enum TableFormat {
     Text,
     /// Apache Iceberg: Parquet files that are listed in the manifests of a snapshot.
     Iceberg,
+    /// WebDataset shards: tar archives in which the adjacent files with one key form a row.
+    Webdataset,
 }
 
 /// The static properties of a format.
@@ -94,6 +96,7 @@ const FORMATS: &[FormatInfo] = &[
     FormatInfo { format: TableFormat::Delta, name: "delta", title: "Delta", extensions: &[], compressible: false },
     FormatInfo { format: TableFormat::Iceberg, name: "iceberg", title: "Iceberg", extensions: &[], compressible: false },
     FormatInfo { format: TableFormat::Files, name: "files", title: "binary files", extensions: &[], compressible: false },
+    FormatInfo { format: TableFormat::Webdataset, name: "webdataset", title: "WebDataset", extensions: &[], compressible: false },
 ];
 
 /// File extensions of compressed files.

@@ -1,4 +1,4 @@
-//! File formats: Parquet, CSV, JSON, Arrow IPC, Avro, ORC, Excel, LIBSVM, and lines or whole files as rows.
+//! File formats: Parquet, CSV, JSON, Arrow IPC, Avro, ORC, Excel, LIBSVM, WebDataset, and lines or whole files as rows.
 //!
 //! Each format is one module and one line in [`file_format`]. It implements [`FileFormat`], or, if its files are read
 //! sequentially, the simpler [`RowFormat`], which only decodes bytes to record batches. File discovery, pinning (fixing
@@ -18,6 +18,7 @@ mod random_access;
 mod row_format;
 mod row_summary;
 mod schema_inference;
+mod webdataset;
 mod whole_files;
 
 use std::collections::HashMap;
@@ -65,6 +66,7 @@ pub fn file_format(format: TableFormat) -> &'static dyn FileFormat {
         TableFormat::Excel => &RowFormatAdapter(TableFormat::Excel, &excel::ExcelFormat),
         TableFormat::Libsvm => &RowFormatAdapter(TableFormat::Libsvm, &libsvm::LibsvmFormat),
         TableFormat::Text => &RowFormatAdapter(TableFormat::Text, &lines::LinesFormat),
+        TableFormat::Webdataset => &RowFormatAdapter(TableFormat::Webdataset, &webdataset::WebDatasetFormat),
         TableFormat::Files => &whole_files::WholeFilesFormat,
     }
 }

@@ -19,7 +19,7 @@ use crate::lake::iceberg;
 use crate::lake::table_logs::{self, LoggedTable, TableLogKind};
 use crate::text::zip_archive::{find_data_file, is_documentation};
 use magic_bytes::detect_by_content;
-use unsupported::find_unsupported;
+use unsupported::{find_unsupported, is_tar_archive};
 
 /// The files of a table.
 pub struct TableFiles {
@@ -343,6 +343,7 @@ fn is_table_file(path: &str, matcher: Option<&glob::Pattern>, format: Option<Tab
     }
     let is_selected = match (matcher, format_from_extension(path, rules)) {
         (Some(matcher), _) => matcher.matches_with(path, options),
+        _ if format == Some(TableFormat::Webdataset) => is_tar_archive(path),
         (None, Some(_)) if rules.detects_options() && is_documentation(path) => false,
         (None, Some(file_format)) => format.is_none_or(|format| format == file_format),
         // Hive and other tools write part files without an extension.
