@@ -28,7 +28,7 @@ impl Drop for PythonCallGuard {
 }
 
 fn find_requirement(context: &CoordinatorContext, namespace: &str, code: &Job) -> Result<WorkerRequirement, ExecutionError> {
-    choose_workers(context, namespace, code, code.uses_python().then(|| code.python_environment().device))
+    choose_workers(context, namespace, code, code.uses_python().then(|| code.python_device()))
 }
 
 /// Returns the pool that is scaled for a query. A query with an invalid pool has none, and fails before it runs.

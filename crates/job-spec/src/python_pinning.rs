@@ -77,6 +77,12 @@ impl Job {
         self.python.as_ref().map(|section| section.environment.clone()).unwrap_or_default()
     }
 
+    /// Returns the device that the job's workers need: a GPU if the `python` section or any function has one.
+    pub fn python_device(&self) -> ComputeDevice {
+        let has_gpu_call = self.python_calls().any(|call| call.environment.device == ComputeDevice::Cuda);
+        if has_gpu_call { ComputeDevice::Cuda } else { self.python_environment().device }
+    }
+
     /// Returns the time limit of one call, if the job sets one.
     pub fn python_timeout_seconds(&self) -> Option<u64> {
         self.python.as_ref()?.timeout
@@ -140,7 +146,8 @@ impl Job {
         let tables = self.tables.iter_mut().chain(self.predict.iter_mut().flat_map(|section| &mut section.tables));
         for call in self.functions.values_mut().chain(tables.flat_map(|table| &mut table.python).map(|table| &mut table.function))
         {
-            call.environment.clone_from(&pins.environment);
+            let device = call.device.unwrap_or(pins.environment.device);
+            call.environment = PythonEnvironment { device, ..pins.environment.clone() };
             let source = call.pretrained.clone().map(PretrainedSource::Weights);
             if let Some(model) = pins.models.iter().find(|model| Some(&model.source) == source.as_ref()) {
                 call.files = Some(model.files.clone());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Number, Value};
-use sheaf_model_spec::user_code::{FileBundle, PythonEnvironment};
+use sheaf_model_spec::user_code::{ComputeDevice, FileBundle, PythonEnvironment};
 
 /// The default of [`PythonTable::max_group_rows`].
 pub const DEFAULT_MAX_GROUP_ROWS: u64 = 1_000_000;
@@ -20,6 +20,9 @@ pub struct PythonCall {
     /// The code and packages.
     #[serde(default)]
     pub environment: PythonEnvironment,
+    /// The function's own device, which replaces that of the `python` section in `environment`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<ComputeDevice>,
     /// The object, as `module:name`.
     pub call: String,
     /// Keyword arguments.

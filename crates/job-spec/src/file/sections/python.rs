@@ -47,7 +47,7 @@ const SECTION: MapGrammar = MapGrammar {
 
 const FUNCTION: MapGrammar = MapGrammar {
     description: "a function",
-    keys: &["call", "returns", "arguments", "batch_size", "pretrained", "pool"],
+    keys: &["call", "returns", "arguments", "batch_size", "pretrained", "device", "pool"],
     hidden: &[],
     reserved: &["deterministic"],
     migration_hints: &[("returnType", "write `returns`"), ("kwargs", "write `arguments`")],
@@ -68,6 +68,7 @@ const TABLE: MapGrammar = MapGrammar {
         "pretrained",
         "max_error_fraction",
         "time",
+        "device",
         "pool",
     ],
     hidden: &[],
@@ -85,12 +86,14 @@ const TABLE: MapGrammar = MapGrammar {
 pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<PythonSection> {
     let fields = reader.fields(node, "python", &SECTION)?;
     let [code, lock] = ["code", "lock"].map(|key| read_local_path(reader, &fields, key));
-    let device = match fields.get("device").and_then(|n| reader.keyword(n, "python.device", &["cpu", "cuda"], &["mps"])) {
-        Some("cuda") => ComputeDevice::Cuda,
-        _ => ComputeDevice::Cpu,
-    };
+    let device = read_device(reader, &fields).unwrap_or_default();
     let timeout = fields.get("timeout").and_then(|n| read_timeout(reader, n, "python.timeout"));
     Some(PythonSection { code, lock, device, timeout, environment: PythonEnvironment { device, ..PythonEnvironment::default() } })
+}
+
+fn read_device(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<ComputeDevice> {
+    let name = reader.keyword(fields.get("device")?, &fields.path_of("device"), &["cpu", "cuda"], &["mps"])?;
+    Some(if name == "cuda" { ComputeDevice::Cuda } else { ComputeDevice::Cpu })
 }
 
 fn read_local_path(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str) -> Option<String> {
@@ -250,9 +253,10 @@ fn read_call(
         return None;
     }
     super::pool::read(reader, fields);
+    let device = read_device(reader, fields);
     let batch_size = read_count(reader, fields, "batch_size", MAX_BATCH_SIZE);
     let pretrained = fields.get(PRETRAINED_KEY).and_then(|n| reader.name(n, &fields.path_of(PRETRAINED_KEY)));
-    Some(PythonCall { call, arguments, returns: returns?, batch_size, pretrained, ..PythonCall::default() })
+    Some(PythonCall { device, call, arguments, returns: returns?, batch_size, pretrained, ..PythonCall::default() })
 }
 
 fn read_count(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str, max: u32) -> Option<u32> {
@@ -331,6 +335,7 @@ pub fn functions_schema() -> Value {
                 "batch_size": {"type": "integer", "minimum": 1, "maximum": MAX_BATCH_SIZE},
                 "pretrained": {"type": "string", "description": "Weights: a file, a folder or a hub name"},
                 "pool": super::pool::schema(),
+                "device": {"enum": ["cpu", "cuda"], "description": "Replaces python.device for this function"},
                 "arguments": {"type": "object", "description": "Keyword arguments"}
             }
         }
@@ -353,6 +358,7 @@ pub fn table_schema() -> Value {
             "batch_size": {"type": "integer", "minimum": 1, "maximum": MAX_BATCH_SIZE},
             "pretrained": {"type": "string", "description": "Weights: a file, a folder or a hub name"},
             "pool": super::pool::schema(),
+            "device": {"enum": ["cpu", "cuda"], "description": "Replaces python.device for this function"},
             "buckets": {"type": "integer", "minimum": 1, "maximum": MAX_BUCKETS, "default": DEFAULT_BUCKETS},
             "max_error_fraction": {"type": "number", "minimum": 0, "maximum": 1},
             "max_group_rows": {"type": "integer", "minimum": 1, "default": DEFAULT_MAX_GROUP_ROWS},
