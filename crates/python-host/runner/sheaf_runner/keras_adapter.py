@@ -50,7 +50,7 @@ class KerasAdapter(NetworkAdapter):
         self.score_graph = tf.function(self._trace_scores, input_signature=[inputs])
 
     def _load_pretrained(self) -> None:
-        path = self.find_pretrained_files(".safetensors", ".keras", ".h5")[0]
+        path = self.find_pretrained_files(".safetensors", ".keras", ".weights.h5", ".h5")[0]
         if path.suffix == ".safetensors":
             self.write_state(self.select_pretrained(self.weights, dict(read_file([path.read_bytes()])[0])).items())
             return

@@ -57,6 +57,7 @@ class NetworkAdapter(ABC):
 
     def __init__(self, description: dict[str, Any], pretrained: Path | None) -> None:
         self.definition, self.pretrained = description["definition"], pretrained
+        self.pretrained_folder = pretrained
         self.is_trained = description["trained_schema"] is not None
         """Whether the network is constructed for scoring, so that a stored model provides all weights."""
         self.exported_schema = description["trained_schema"] if self.is_trained else read_exported_schema(pretrained)
@@ -130,6 +131,10 @@ class NetworkAdapter(ABC):
     def start_stage(self, stage: str) -> bool:
         """Runs the hooks before `validation`, `export` or `test`, and returns whether there were any."""
         return False
+
+    def locate_pretrained(self) -> dict[str, list[str]]:
+        """Returns the tensors of `read_state` that need not be stored, each with its file and name in `pretrained`."""
+        return {}
 
     def describe_model(self) -> dict[str, str]:
         """Returns the metadata that `write_state` needs."""
@@ -227,7 +232,7 @@ class NetworkAdapter(ABC):
 
     @abstractmethod
     def read_state(self) -> dict[str, StoredTensor]:
-        """Returns all tensors that a model stores."""
+        """Returns all tensors of a model."""
 
     @abstractmethod
     def write_state(self, tensors: Iterable[tuple[str, StoredTensor]]) -> None:

@@ -80,6 +80,7 @@ def construct(request: Request, metadata: dict[str, str] | None = None) -> Netwo
             "attributes": metadata.get("attributes"),
             "is_local": False,
             **{key: json.loads(metadata.get(key, "{}")) for key in ("position", "options", "conventions")},
+            "pretrained_tensors": json.loads(metadata.get("pretrained_tensors", "{}")),
         }
     pretrained = next(iter(request.bundles), None)
     # An environment needs only the framework that it uses.

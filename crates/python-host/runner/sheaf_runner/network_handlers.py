@@ -137,7 +137,7 @@ def summarize(request: Request) -> Reply:
 
 
 def export(request: Request) -> Reply:
-    """Returns the parts of a safetensors file with all weights, and with the description that `predict` needs."""
+    """Returns the parts of a safetensors file with the weights, and with the description that `predict` needs."""
     with open_replica(request, "export") as replica:
         network = replica.network
         network.write_buffers(replica.buffers)
@@ -145,7 +145,10 @@ def export(request: Request) -> Reply:
         raise UserError("training diverged (a weight is not finite); decrease `learning_rate`")
     metadata = {"sheaf": bytes(request.payloads[0]).decode(), "schema": json.dumps(vars(network.schema))}
     metadata |= network.describe_model()
-    return Reply(payloads=write_file(network.read_state(), metadata))
+    if located := network.locate_pretrained():
+        metadata["pretrained_tensors"] = json.dumps(located)
+    tensors = {name: tensor for name, tensor in network.read_state().items() if name not in located}
+    return Reply(payloads=write_file(tensors, metadata))
 
 
 def predict(request: Request) -> Reply:
@@ -194,11 +197,15 @@ def sum_metrics(request: Request) -> Reply:
 
 def _estimate_memory(replica: Replica) -> dict[str, int]:
     count = sum(replica.network.sizes)
-    state = sum(len(tensor.data) for tensor in replica.network.read_state().values())
+    sizes = {name: len(tensor.data) for name, tensor in replica.network.read_state().items()}
+    stored = state = sum(sizes.values())
     if state > _MAX_STATE_BYTES:
+        stored -= sum(sizes[name] for name in replica.network.locate_pretrained())
+    if stored > _MAX_STATE_BYTES:
         raise UserError(
-            f"the module's tensors take {state >> 20} MiB, but the limit is {_MAX_STATE_BYTES >> 20} MiB; "
-            "use a smaller module, or keep its frozen layers in bfloat16"
+            f"the module's tensors take {stored >> 20} MiB, but the limit is {_MAX_STATE_BYTES >> 20} MiB; "
+            "use a smaller module, or let a PyTorch constructor load the frozen layers from safetensors files in its "
+            "parameter `pretrained`"
         )
     # The subprocess has two moments and two gradients of each value, and the worker has two more gradients.
     return {"parameters": count, "bytes_per_thread": _FRAMEWORK_BYTES + state + 24 * (count + len(replica.buffers))}

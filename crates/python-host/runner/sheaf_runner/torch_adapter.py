@@ -27,6 +27,7 @@ from .torch_loader import BatchLoader, move, to_tensors
 from .torch_logs import find_loss, warn_about_guess
 from .torch_loop import BlockRecord, ModuleLoop, is_numeric
 from .torch_optimizer import ModuleOptimizer
+from .torch_pretrained import locate_frozen, read_checkpoint, read_located
 from .torch_scoring import compute_output, name_outputs, plan_scoring, select_scores
 from .torch_splitting import accepts_single_row, find_coupling, retry_splitting
 from .torch_state import describe_shared_variables, name_path
@@ -56,6 +57,8 @@ class TorchAdapter(NetworkAdapter):
         if device == "cuda":
             _configure_cuda()
         self.module = self.construct()
+        self.located: dict[str, list[str]] = description.get("pretrained_tensors", {})
+        """The tensors that a stored model leaves in the files of `pretrained`."""
         torch.set_num_threads(1)
         self.is_local: bool = description["is_local"]
         self.position = description["position"] or {"num_training_batches": 1, "estimated_stepping_batches": 1}
@@ -72,7 +75,7 @@ class TorchAdapter(NetworkAdapter):
             self._load_pretrained()
         self.module.to(device)
         self._start_training()
-        self.loader = BatchLoader(self.module, self.decoder, self.definition.get("loader", {}), device)
+        self.loader = BatchLoader(self.module, self.decoder, self.definition.get("loader", {}), device, pretrained)
         self._track_state()
         self.shared_variables = {} if self.is_trained else describe_shared_variables(self.module)
 
@@ -173,11 +176,14 @@ class TorchAdapter(NetworkAdapter):
 
     def _load_pretrained(self) -> None:
         stored: dict[str, Any] = {}
-        for path in self.find_pretrained_files(".safetensors", ".pt", ".pth", ".bin"):
+        paths = self.find_pretrained_files(".safetensors", ".pt", ".pth", ".bin", ".ckpt")
+        if len(paths) > 1 and paths[0].suffix == ".ckpt":
+            raise UserError(f"`pretrained` has the checkpoints {abbreviate([path.name for path in paths])}; name one")
+        for path in paths:
             if path.suffix == ".safetensors":
                 stored |= decode_tensors(read_file([path.read_bytes()])[0])
             else:
-                stored |= torch.load(path, map_location="cpu", weights_only=True)
+                stored |= read_checkpoint(path)
         own = self.module.state_dict()
         for name in own.keys() & stored.keys():
             old, new = stored[name], own[name]
@@ -344,6 +350,16 @@ class TorchAdapter(NetworkAdapter):
     def read_state(self) -> dict[str, StoredTensor]:
         return {name: encode_tensor(tensor) for name, tensor in self.module.state_dict().items()}
 
+    def locate_pretrained(self) -> dict[str, list[str]]:
+        # The weights that Sheaf has loaded stay in the model, because its user has no code that loads them.
+        if self.pretrained or not self.pretrained_folder:
+            return {}
+        frozen = set(map(id, self.frozen.values()))
+        tensors = self.module.state_dict(keep_vars=True)
+        return locate_frozen(
+            {name: tensors[name] for name in tensors if id(tensors[name]) in frozen}, self.pretrained_folder
+        )
+
     def describe_model(self) -> dict[str, str]:
         limits = {name: self.options[name] for name in ("max_epochs", "max_steps")}
         values = {"position": self.position, "options": limits, "conventions": self.conventions}
@@ -382,7 +398,8 @@ class TorchAdapter(NetworkAdapter):
             self.start_stage("validation")
         for change in self.loop.state.codec.unpack(base64.b64decode(self.attributes or "")):
             self.loop.state.apply(*change)
-        self.module.load_state_dict(decode_tensors(tensors))
+        located = read_located(self.located, self.pretrained_folder) if self.pretrained_folder else {}
+        self.module.load_state_dict(decode_tensors(tensors) | located)
         self._track_state()
 
     def _keep(self, record: BlockRecord) -> None:

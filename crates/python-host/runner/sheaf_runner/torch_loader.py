@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import io
 import math
 from collections.abc import MutableMapping
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -41,11 +43,16 @@ def move(value: Any, device: str) -> Any:
     return value
 
 
-def _load_function(reference: str | None) -> Any:
-    function = reference and load_object(reference)
+def _load_function(reference: str | None, pretrained: Path | None) -> Any:
+    """Returns a function or an instance of a class. Either may have a parameter for the folder of `pretrained`."""
+    function: Any = reference and load_object(reference)
     if reference and not callable(function):
         raise UserError(f"`{reference}` is a {type(function).__name__}; name a function or another callable")
-    return function() if inspect.isclass(function) else function
+    is_class = inspect.isclass(function)
+    code = function.__init__ if is_class else function
+    if pretrained and inspect.isfunction(code) and "pretrained" in inspect.signature(code).parameters:
+        function = functools.partial(function, pretrained=str(pretrained))
+    return function() if is_class else function
 
 
 def _open_image(value: Any) -> Any:
@@ -64,13 +71,15 @@ def _open_image(value: Any) -> Any:
 class BatchLoader:
     """Builds the batches of one module. `settings` has the fields of `ModuleLoader`, if the job sets any."""
 
-    def __init__(self, module: Any, decoder: BatchDecoder, settings: dict[str, Any], device: str) -> None:
+    def __init__(
+        self, module: Any, decoder: BatchDecoder, settings: dict[str, Any], device: str, pretrained: Path | None
+    ) -> None:
         self.module, self.decoder, self.device = module, decoder, device
         self.is_configured = bool(settings)
         self.shape = settings.get("input_shape")
-        self.transform = _load_function(settings.get("transform"))
-        self.eval_transform = _load_function(settings.get("eval_transform")) or self.transform
-        self.collate = _load_function(settings.get("collate_fn"))
+        self.transform = _load_function(settings.get("transform"), pretrained)
+        self.eval_transform = _load_function(settings.get("eval_transform"), pretrained) or self.transform
+        self.collate = _load_function(settings.get("collate_fn"), pretrained)
         self.uses_samples = bool(self.eval_transform or self.collate)
 
     def _select_inputs(self, batch: Batch) -> Any:
