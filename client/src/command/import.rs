@@ -1,5 +1,7 @@
 //! Model import: `sheaf models import` registers a model from XGBoost, LightGBM, ONNX or another Sheaf registry.
 
+use std::fs::File;
+use std::io::{BufReader, Read as _};
 use std::path::Path;
 
 use chrono::{SecondsFormat, Utc};
@@ -7,6 +9,7 @@ use serde_json::json;
 use sheaf_errors::ExitReason;
 use sheaf_job_spec::file::is_registry_name;
 use sheaf_model_interop::import::{ImportError, ImportOptions};
+use sheaf_model_interop::portable::BlobSource;
 use sheaf_model_interop::{import as model_import, portable};
 use sheaf_model_registry::model_origin::ImportOrigin;
 use sheaf_model_registry::models::ModelRecord;
@@ -17,19 +20,17 @@ use super::{print, print_json};
 use crate::cli::{ImportArgs, OutputFormat};
 use crate::error::CommandError;
 
-/// Maximum size of a model file.
+/// Maximum size of another library's model file, which is held in memory.
 const MAX_FILE_BYTES: u64 = 8 << 30;
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// Imports a model file and publishes it as a new version.
 pub async fn import(args: ImportArgs) -> Result<ExitReason, CommandError> {
     let path = args.file.display();
-    let size = std::fs::metadata(&args.file).map_err(|e| CommandError::usage(format!("{path}: {e}")))?.len();
-    if size > MAX_FILE_BYTES {
-        return Err(CommandError::usage(format!(
-            "{path} is {size} bytes, which exceeds the import limit of {MAX_FILE_BYTES} bytes"
-        )));
-    }
-    let bytes = std::fs::read(&args.file).map_err(|e| CommandError::usage(format!("{path}: {e}")))?;
+    let read_error = |error: std::io::Error| CommandError::usage(format!("{path}: {error}"));
+    let mut file = BufReader::with_capacity(BUFFER_BYTES, File::open(&args.file).map_err(read_error)?);
+    let mut bytes = Vec::new();
+    file.by_ref().take(portable::MAGIC_PREFIX.len() as u64).read_to_end(&mut bytes).map_err(read_error)?;
     let name = args.name.clone().unwrap_or_else(|| model_name_from_file(&args.file));
     if !is_registry_name(&name) {
         return Err(CommandError::usage(format!(
@@ -39,11 +40,19 @@ pub async fn import(args: ImportArgs) -> Result<ExitReason, CommandError> {
     }
     let target = CommandTarget::open(&args.command_target, &args.store).await?;
     let documents = target.local_registry.documents();
-    if bytes.starts_with(portable::MAGIC_PREFIX) {
-        let record = portable::unpack(&bytes, &documents).await?;
+    if bytes == portable::MAGIC_PREFIX {
+        let record = portable::unpack(&mut bytes.chain(file), &documents, BlobSource::File).await?;
         let name = args.name.clone().unwrap_or_else(|| record.job.name.clone());
         return print_portable_import(&args, &target.publish(&name, record).await?);
     }
+
+    let size = file.get_ref().metadata().map_err(read_error)?.len();
+    if size > MAX_FILE_BYTES {
+        return Err(CommandError::usage(format!(
+            "{path} is {size} bytes, which exceeds the import limit of {MAX_FILE_BYTES} bytes"
+        )));
+    }
+    file.read_to_end(&mut bytes).map_err(read_error)?;
     let options = read_options(&args)?;
     let import_failure = |error: ImportError| CommandError::usage(format!("{path}: {}\n  hint: {}", error.message, error.hint));
     let imported = model_import::import(&bytes, &name, &options).map_err(import_failure)?;

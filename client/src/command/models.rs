@@ -1,5 +1,7 @@
 //! Model registry commands: `sheaf models list`, `show`, `card` and `export`.
 
+use std::io::Write as _;
+
 use serde_json::{Value, json};
 use sheaf_data_features::pipeline::artifact::PythonProvenance;
 use sheaf_errors::{ExecutionError, ExitReason};
@@ -13,7 +15,7 @@ use sheaf_numeric::canonical_json::hash_bytes;
 
 use super::target::CommandTarget;
 use super::{print, print_json, print_raw, print_warning};
-use crate::atomic_file::write_atomically;
+use crate::atomic_file::{PendingFile, write_atomically};
 use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs};
 use crate::error::CommandError;
 use crate::render::{OutputStyle, model_card, models_table};
@@ -154,25 +156,29 @@ fn identify_bundle(bundle: &FileBundle) -> String {
 pub async fn export(args: ExportArgs) -> Result<ExitReason, CommandError> {
     let target = CommandTarget::open(&args.command_target, &args.store).await?;
     let record = target.resolve(&args.model).await?;
-    let bytes = match args.format.as_str() {
-        "sheaf" => portable::pack(&record, &target.fetch_documents(&record, record.document_hashes()).await?.documents()).await?,
-        "safetensors" => read_weights(&target, &record).await?,
+    let write_error = |error: std::io::Error| {
+        let message = format!("failed to write {}: {error}; choose another file with `--out`", args.out.display());
+        CommandError::new(ExitReason::Failed, message)
+    };
+    let (pending, mut out) = PendingFile::create(&args.out).map_err(write_error)?;
+    match args.format.as_str() {
+        "sheaf" => {
+            let documents = target.fetch_documents(&record, record.document_hashes()).await?.documents();
+            portable::pack(&record, record.document_hashes().collect(), &documents, &mut out).await?;
+        }
+        "safetensors" => out.write_all(&read_weights(&target, &record).await?).map_err(write_error)?,
         _ => {
             let artifact = target.load_artifact(&record).await?;
-            let bytes = onnx::export(&artifact).map_err(ExecutionError::from)?;
+            out.write_all(&onnx::export(&artifact).map_err(ExecutionError::from)?).map_err(write_error)?;
             if let Some(warning) = onnx::describe_omitted_outputs(&artifact.model) {
                 print_warning(warning);
             }
-            bytes
         }
-    };
-    write_atomically(&args.out, &bytes).map_err(|e| {
-        CommandError::new(
-            ExitReason::Failed,
-            format!("failed to write {}: {e}; choose another file with `--out`", args.out.display()),
-        )
-    })?;
-    let (file, size) = (args.out.display().to_string(), bytes.len());
+    }
+    let size = out.metadata().map_err(write_error)?.len();
+    pending.commit(out).map_err(write_error)?;
+
+    let file = args.out.display().to_string();
     match args.output {
         OutputFormat::Json => print_json(&json!({
             "model": args.model, "name": record.name, "version": record.version, "sha256": record.sha256,
@@ -191,7 +197,16 @@ async fn read_weights(target: &CommandTarget, record: &ModelRecord) -> Result<Ve
             "{reference} is not a PyTorch or Keras model; use `--format onnx` or `--format sheaf`"
         )));
     };
-    Ok(target.fetch_documents(record, [&module.weights]).await?.documents().get_bytes(&module.weights).await?.into())
+    let weights = target.fetch_documents(record, [&module.weights]).await?.documents().get_bytes(&module.weights).await?;
+    // The JSON header follows its own length.
+    let header = weights.get(8..).and_then(|rest| serde_json::Deserializer::from_slice(rest).into_iter::<Value>().next()?.ok());
+    if header.is_some_and(|header| header["__metadata__"].get("pretrained_tensors").is_some()) {
+        print_warning(
+            "the file omits the frozen weights that `pretrained` has; construct the module with that folder, and load the \
+             file with `strict=False`",
+        );
+    }
+    Ok(weights.into())
 }
 
 /// Returns a model record as JSON, with its metrics, row counts, algorithm and parameters at the top level.

@@ -2,14 +2,13 @@
 //!
 //! Commands use the model registry and run jobs through [`CommandTarget`], so they have one implementation for both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_data_storage::scratch::ScratchDir;
 use sheaf_job_spec::Job;
-use sheaf_model_interop::portable;
 use sheaf_model_registry::models::{AliasChange, AliasChangeReason, ModelRecord, ModelRegistry};
 use sheaf_model_registry::observation::{MonitoringObservation, ObservationLog};
 use sheaf_model_score::drift_monitor::store_observation;
@@ -109,7 +108,7 @@ impl CommandTarget {
         hashes: impl IntoIterator<Item = &String>,
     ) -> Result<&ModelRegistry, CommandError> {
         if let Some(cluster) = &self.cluster {
-            for hash in hashes {
+            for hash in hashes.into_iter().collect::<BTreeSet<_>>() {
                 cluster.download_document(record, hash, &self.local_registry.documents()).await?;
             }
         }
@@ -134,9 +133,7 @@ impl CommandTarget {
     /// Publishes a model whose documents are in the local registry.
     pub async fn publish(&self, name: &str, record: ModelRecord) -> Result<ModelRecord, CommandError> {
         match &self.cluster {
-            Some(cluster) => {
-                cluster.import_model(name, portable::pack(&record, &self.local_registry.documents()).await?.into()).await
-            }
+            Some(cluster) => cluster.import_model(name, &record, &self.local_registry.documents()).await,
             None => Ok(self.local_registry.publish(name, record).await?),
         }
     }

@@ -14,7 +14,9 @@ use serde::Serialize;
 use sheaf_cluster_requests::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, UPLOADS_DIR, check_id};
 use sheaf_cluster_requests::trigger::JobTemplate;
 use sheaf_data_formats::database::scope::EXTRACTS_DIR;
-use sheaf_data_storage::gc_roots::{GC_MARKER_DIR, GC_MARKER_VALIDITY, JobGcRoots, ROOTS_FILE, RUNNING_FILE, RunningMarker};
+use sheaf_data_storage::gc_roots::{
+    GC_MARKER_DIR, GC_MARKER_VALIDITY, JobGcRoots, LARGE_DOCUMENT_BYTES, REUSED_SUFFIX, ROOTS_FILE, RUNNING_FILE, RunningMarker,
+};
 use sheaf_data_storage::json_store::JsonStore;
 use sheaf_data_storage::pin::{MAX_CONCURRENT_LOOKUPS, MAX_CONCURRENT_OPENS};
 use sheaf_data_storage::stores::ObjectEntry;
@@ -420,9 +422,18 @@ impl GarbageCollector<'_> {
     /// Removes the unreachable documents that are older than the horizon.
     async fn sweep_documents(&mut self) -> Result<(), ExecutionError> {
         let mut garbage = self.store.list("objects").await?;
-        // Only a file whose name is a hash is a document.
-        let is_unreachable = |hash: &str| extract_hashes(hash.as_bytes()) == [hash] && !self.reachable.contains(hash);
-        garbage.retain(|file| file.modified_ms < self.horizon_ms && file.name.strip_suffix(".json").is_some_and(is_unreachable));
+        let stored: BTreeSet<String> =
+            garbage.iter().filter_map(|file| file.name.strip_suffix(".json")).map(str::to_owned).collect();
+        // Only a file whose name is a hash is a document. The record of a reuse stays as long as its document.
+        let is_hash = |text: &str| extract_hashes(text.as_bytes()) == [text];
+        let is_garbage = |name: &str| match name.strip_suffix(REUSED_SUFFIX) {
+            Some(hash) => is_hash(hash) && !stored.contains(hash),
+            None => name.strip_suffix(".json").is_some_and(|hash| is_hash(hash) && !self.reachable.contains(hash)),
+        };
+        garbage.retain(|file| file.modified_ms < self.horizon_ms && is_garbage(&file.name));
+        let are_reused = stream::iter(garbage.clone()).map(|file| self.is_reused(file)).buffered(MAX_CONCURRENT_LOOKUPS);
+        let are_reused: Vec<bool> = are_reused.boxed().try_collect().await?;
+        let garbage = garbage.into_iter().zip(are_reused).filter_map(|(file, is_reused)| (!is_reused).then_some(file)).collect();
         let garbage = self.exclude_legacy_requests(garbage).await?;
         self.remove_unless_reused("objects", garbage, None).await
     }
@@ -486,7 +497,9 @@ impl GarbageCollector<'_> {
         let read = |file: ObjectEntry| async move {
             store.read_bytes(&format!("objects/{}", file.name)).await.map(|bytes| (file, bytes.unwrap_or_default()))
         };
-        let mut documents = stream::iter(garbage.clone()).map(read).buffered(MAX_CONCURRENT_OPENS).boxed();
+        // No request is large, and the parts of a pretrained model must not be read.
+        let small: Vec<ObjectEntry> = garbage.iter().filter(|file| file.bytes < LARGE_DOCUMENT_BYTES).cloned().collect();
+        let mut documents = stream::iter(small).map(read).buffered(MAX_CONCURRENT_OPENS).boxed();
         while let Some((file, bytes)) = documents.try_next().await? {
             if bytes.starts_with(b"{\"order\":")
                 && serde_json::from_slice(&bytes).is_ok_and(|request: serde_json::Value| request.get("cause").is_none())
@@ -529,7 +542,17 @@ impl GarbageCollector<'_> {
     /// Returns whether a file exists, and has not been written since it was listed.
     async fn is_unchanged(&self, directory: &str, listed: &ObjectEntry) -> Result<bool, ExecutionError> {
         let written_ms = self.store.stores.modified_ms(&self.store.location(&format!("{directory}/{}", listed.name))).await?;
-        Ok(written_ms.is_some_and(|written_ms| written_ms <= listed.modified_ms))
+        let is_reused = directory == "objects" && self.is_reused(listed.clone()).await?;
+        Ok(!is_reused && written_ms.is_some_and(|written_ms| written_ms <= listed.modified_ms))
+    }
+
+    /// Returns whether a large document has been reused since the horizon, which does not rewrite it.
+    async fn is_reused(&self, document: ObjectEntry) -> Result<bool, ExecutionError> {
+        let Some(hash) = document.name.strip_suffix(".json").filter(|_| document.bytes >= LARGE_DOCUMENT_BYTES) else {
+            return Ok(false);
+        };
+        let reused_ms = self.store.stores.modified_ms(&self.store.location(&format!("objects/{hash}{REUSED_SUFFIX}"))).await?;
+        Ok(reused_ms.is_some_and(|reused_ms| reused_ms >= self.horizon_ms))
     }
 
     /// Removes empty directories, unless this is a dry run.

@@ -136,11 +136,7 @@ impl DataService for DataServiceImpl {
                 return Err(Status::invalid_argument(format!("`{hash:.100}` must have 64 hexadecimal digits")));
             }
             let _slot = self.upload_slots.acquire(context.namespace()).await?;
-            // The client uploads a document that cannot be read, which repairs a corrupt one or reports the store's error.
-            let Ok(bytes) = documents.get_bytes(hash).await else { return Ok(v1::FindDocumentResponse { is_stored: false }) };
-            // Writing it again tells the garbage collector that it is in use.
-            documents.put_bytes(hash, bytes).await.map_err(internal_status)?;
-            Ok(v1::FindDocumentResponse { is_stored: true })
+            Ok(v1::FindDocumentResponse { is_stored: documents.reuse(hash).await.map_err(internal_status)? })
         })
         .await
     }

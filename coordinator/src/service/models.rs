@@ -5,7 +5,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use sheaf_data_features::pipeline::artifact::ModelArtifact;
 use sheaf_job_spec::file::is_registry_name;
-use sheaf_model_interop::portable;
+use sheaf_model_interop::portable::{self, BlobSource};
 use sheaf_model_registry::models::{AliasChangeReason, ModelRecord, RegistryError, check_alias_name, model_name};
 use sheaf_model_registry::observation::{MonitoringObservation, ObservationLog};
 use sheaf_model_score::drift_monitor::store_observation;
@@ -164,9 +164,12 @@ async fn publish_file(
     context: &CoordinatorContext,
     author: &ChangeAuthor,
     name: &str,
-    file: &[u8],
+    mut file: &[u8],
 ) -> Result<ModelRecord, Status> {
-    let record = portable::unpack(file, &context.documents).await.map_err(request_status)?;
+    // Whoever may run Python can upload a model's parts one by one, and could also name any of them in a job.
+    let may_run_python = tenancy::may_run_python(context).await.map_err(internal_status)?;
+    let blob_source = if may_run_python { BlobSource::FileOrStore } else { BlobSource::File };
+    let record = portable::unpack(&mut file, &context.documents, blob_source).await.map_err(request_status)?;
     // The job ID and the exports are paths in the store, so they cannot be taken on trust.
     check_name_or_job_id(&record.job_id)?;
     let record = ModelRecord { exports: Default::default(), ..record };

@@ -130,6 +130,23 @@ impl DocumentStore {
         Ok(())
     }
 
+    /// Returns whether a document is stored. If so, it is protected from garbage collection as if it had been written now.
+    ///
+    /// A small document that is corrupt counts as missing, so that the caller repairs it. A large one is not read.
+    pub async fn reuse(&self, hash: &str) -> Result<bool, ExecutionError> {
+        let location = self.location(hash)?;
+        let Some(size) = self.stores.size(&location).await? else { return Ok(false) };
+        if size < gc_roots::LARGE_DOCUMENT_BYTES {
+            let Ok(bytes) = self.get_bytes(hash).await else { return Ok(false) };
+            return self.put_bytes(hash, bytes).await.map(|()| true);
+        }
+
+        let store = JsonStore { stores: self.stores.clone(), base: self.base.clone() };
+        store.write_bytes(&format!("objects/{hash}{}", gc_roots::REUSED_SUFFIX), Bytes::new()).await?;
+        gc_roots::wait_for_collectors(&store).await?;
+        self.contains(hash).await
+    }
+
     /// Reads a document and verifies its hash.
     pub async fn get_bytes(&self, hash: &str) -> Result<Bytes, ExecutionError> {
         if let Some(bytes) = self.find_in_memory(hash) {
@@ -139,7 +156,11 @@ impl DocumentStore {
         let bytes = self.stores.get(&location).await;
         let bytes = bytes.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))?;
         if hash_bytes(&bytes) != hash {
-            return Err(ExecutionError::internal(format!("document {hash} is corrupt: its content does not match its hash")));
+            let is_large = bytes.len() as u64 >= gc_roots::LARGE_DOCUMENT_BYTES;
+            let hint =
+                if is_large { format!("; remove {location}, and submit or import its files again") } else { String::new() };
+            let message = format!("document {hash} is corrupt: its content does not match its hash{hint}");
+            return Err(ExecutionError::internal(message));
         }
         self.insert_into_cache(hash, bytes.clone());
         Ok(bytes)

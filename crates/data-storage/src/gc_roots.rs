@@ -6,7 +6,7 @@
 //!
 //! Before it checks a document's modification time for the last time, the collector creates a marker file. A writer
 //! that has rewritten a document waits until the current markers are gone, and then verifies that the document still
-//! exists.
+//! exists. Instead of a large document, the writer may rewrite an empty file beside it, whose time then counts too.
 //!
 //! The file and directory names below are part of the store's format.
 
@@ -22,6 +22,10 @@ use crate::process_identity::ProcessIdentity;
 pub const ROOTS_FILE: &str = "needs.json";
 /// The name of the [`RunningMarker`] file, which exists from the start of a job to its end.
 pub const RUNNING_FILE: &str = "running.json";
+/// The size from which a document may have a file `HASH.used`, which records when it was last reused.
+pub const LARGE_DOCUMENT_BYTES: u64 = 4 << 20;
+/// The end of that file's name.
+pub const REUSED_SUFFIX: &str = ".used";
 /// The directory of the collector's marker files.
 pub const GC_MARKER_DIR: &str = "cleaning";
 /// The collector starts no removal under a marker that is older than this.

@@ -33,7 +33,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 const SETUP_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The number of times that one call restarts a crashed subprocess.
 const MAX_RESTARTS: u32 = 3;
-/// The interval between searches for subprocesses that have been idle for too long.
+/// The interval between searches for subprocesses and bundles that have been idle for too long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The handlers that score a trained module, which run on the CPU if the process has no GPU.
 const PORTABLE_HANDLERS: [&str; 3] = ["network_handlers.predict", "network_handlers.sum_metrics", "system.describe"];
@@ -118,7 +118,7 @@ impl PythonHost {
             return Ok(Arc::clone(files));
         }
         let created = Arc::new(LocalFiles::create(!self.options.wrapper.is_empty()).map_err(describe_file_error)?);
-        self.stores.runtime.spawn(expire_idle_processes(Arc::downgrade(&self.pool)));
+        self.stores.runtime.spawn(remove_expired(Arc::downgrade(&self.pool), Arc::downgrade(&created)));
         *files = Some(Arc::clone(&created));
         Ok(created)
     }
@@ -232,11 +232,14 @@ fn call_setup_handler(
     }
 }
 
-async fn expire_idle_processes(pool: Weak<ProcessPool>) {
+async fn remove_expired(pool: Weak<ProcessPool>, files: Weak<LocalFiles>) {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
-        let Some(pool) = pool.upgrade() else { return };
-        tokio::task::spawn_blocking(move || pool.remove_expired(Instant::now()));
+        let Some((pool, files)) = pool.upgrade().zip(files.upgrade()) else { return };
+        tokio::task::spawn_blocking(move || {
+            pool.remove_expired(Instant::now());
+            files.remove_unused(/* needed_bytes */ 0);
+        });
     }
 }
 

@@ -138,16 +138,53 @@ fn a_gpu_has_one_subprocess_at_a_time() {
     assert!(error.to_string().contains("ProcessLookupError"), "{error}");
 }
 
+fn pack_parts(files: &[(String, std::path::PathBuf)]) -> Vec<(String, bytes::Bytes)> {
+    bundle::pack(files).unwrap().map(Result::unwrap).collect()
+}
+
+#[test]
+fn a_large_file_has_its_own_parts_in_an_ordinary_archive() {
+    let directory = tempfile::tempdir().unwrap();
+    let contents = [("a", vec![1; 700]), ("b", vec![2; (32 << 20) + 5]), ("c", vec![3; 32 << 20]), ("d", Vec::new())];
+    let mut builder = tar::Builder::new(Vec::new());
+    for (name, content) in &contents {
+        std::fs::write(directory.path().join(name), content).unwrap();
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Regular);
+        header.set_size(content.len() as u64);
+        header.set_mode(0o644);
+        header.set_mtime(0);
+        builder.append_data(&mut header, name, &content[..]).unwrap();
+    }
+    let files = contents.map(|(name, _)| (name.to_owned(), directory.path().join(name)));
+    let parts: Vec<bytes::Bytes> = pack_parts(&files).into_iter().map(|(_, part)| part).collect();
+    assert_eq!(parts.iter().map(bytes::Bytes::len).collect::<Vec<_>>(), [2048, 32 << 20, 5, 507 + 512, 32 << 20, 1536]);
+    assert!(parts.concat() == builder.into_inner().unwrap());
+}
+
+#[test]
+fn packing_fails_if_a_file_changes_its_size() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file");
+    for changed in ["", "longer"] {
+        std::fs::write(&path, "old").unwrap();
+        let mut parts = bundle::pack(&[("file".to_owned(), path.clone())]).unwrap();
+        std::fs::write(&path, changed).unwrap();
+        assert!(parts.next().unwrap().unwrap_err().to_string().ends_with("file: its size changed while it was read"));
+        assert!(parts.next().is_none());
+    }
+}
+
 #[test]
 fn bundles_depend_only_on_names_and_contents() {
     let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (path, long_name) = (source.path().join("file"), format!("{}/b.py", "folder".repeat(30)));
     std::fs::write(&path, "content").unwrap();
     let mut files = [("a.py".to_owned(), path.clone()), (long_name.clone(), path.clone())];
-    let (first, parts) = bundle::pack(&files).unwrap();
+    let parts = pack_parts(&files);
     files.reverse();
     std::fs::File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    assert_eq!(bundle::pack(&files).unwrap().0, first);
+    assert_eq!(pack_parts(&files), parts);
     bundle::unpack(&parts[0].1[..], target.path()).unwrap();
     assert_eq!(std::fs::read_to_string(target.path().join(long_name)).unwrap(), "content");
 }

@@ -9,18 +9,33 @@ use walkdir::{DirEntry, WalkDir};
 /// Files, each with its name in a bundle.
 pub(super) type NamedFiles = Vec<(String, PathBuf)>;
 
-const MAX_FILES: usize = 10_000;
-/// The suffixes of files with weights, in order of preference. A repository often has the same weights in several.
-const WEIGHT_SUFFIXES: &[&str] = &[".safetensors", ".keras", ".weights.h5", ".pt", ".pth", ".bin", ".h5"];
-/// The suffixes of the configuration and tokenizer files that accompany weights.
-const CONFIGURATION_SUFFIXES: &[&str] = &[".json", ".txt", ".model", ".jinja", ".tiktoken"];
+const MAX_CODE_FILES: usize = 10_000;
+/// The suffixes of each format of weights, in order of preference. A repository often has the same weights in several.
+const WEIGHT_FORMATS: &[&[&str]] = &[
+    &[".safetensors"],
+    &[".keras"],
+    &[".weights.h5"],
+    &[".pt"],
+    &[".pth"],
+    &[".bin"],
+    &[".h5"],
+    &[".ckpt"],
+    &[".onnx", ".onnx_data", ".onnx.data"],
+    &[".gguf"],
+    &[".msgpack"],
+    &[".tflite"],
+    &[".ot"],
+];
 
 /// Lists a directory of code, or a single module. `excluded` holds canonical paths.
 pub(super) fn list_code(path: &Path, excluded: &[PathBuf]) -> Result<NamedFiles, String> {
     let root = path.canonicalize().map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let files = match path.file_name().filter(|_| root.is_file()) {
         Some(name) => vec![(name.to_string_lossy().into_owned(), root)],
-        None => list_directory(&root, excluded)?,
+        None => {
+            let is_excluded = |path: &Path| is_ignored(path) || path.canonicalize().is_ok_and(|path| excluded.contains(&path));
+            list_directory(&root, &is_excluded, MAX_CODE_FILES)?
+        }
     };
     if !files.iter().any(|(name, _)| name.ends_with(".py")) {
         return Err(format!("{} has no Python modules; name a .py file, or a directory that has some", path.display()));
@@ -42,31 +57,35 @@ pub(super) fn list_lock(path: &Path) -> Result<NamedFiles, String> {
     }
 }
 
-/// Lists a file or directory of weights. A single file is renamed, so that its name does not affect the model hash.
+/// Lists a file, or all visible files of a directory. A single file is renamed, so that only its suffix affects the model hash.
 pub(super) fn list_weights(path: &Path) -> Result<NamedFiles, String> {
     if path.is_file() {
-        let suffix = find_weight_suffix(&[path.to_string_lossy().into_owned()])?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let suffix = if name.ends_with(".weights.h5") { ".weights.h5" } else { name.rfind('.').map_or("", |dot| &name[dot..]) };
         return Ok(vec![(format!("model{suffix}"), path.to_owned())]);
     }
-    let names = select_weights(list_directory(path, &[])?.into_iter().map(|(name, _)| name).collect())?;
-    Ok(names.iter().map(|name| (name.clone(), path.join(name))).collect())
+    let files = list_directory(path, &is_hidden, usize::MAX)?;
+    if files.is_empty() {
+        return Err(format!("{} has no files; name the folder that the model was saved to", path.display()));
+    }
+    Ok(files)
 }
 
-/// Keeps the names of the weights in the preferred format, and of the configuration files.
-pub(super) fn select_weights(mut names: Vec<String>) -> Result<Vec<String>, String> {
-    let weight_suffix = find_weight_suffix(&names)?;
-    names.retain(|name| name.ends_with(weight_suffix) || CONFIGURATION_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)));
-    Ok(names)
+/// Keeps the files of a hub repository, except for the weights in other formats than the preferred one that it has.
+pub(super) fn select_one_format(mut names: Vec<String>) -> Vec<String> {
+    let preferred = names.iter().filter_map(|name| find_weight_format(name)).min();
+    names.retain(|name| find_weight_format(name).is_none_or(|format| Some(format) == preferred));
+    names
 }
 
-fn find_weight_suffix(names: &[String]) -> Result<&'static str, String> {
-    let suffix = WEIGHT_SUFFIXES.iter().copied().find(|suffix| names.iter().any(|name| name.ends_with(suffix)));
-    suffix.ok_or_else(|| format!("it has no weights; expected a file that ends with one of {}", WEIGHT_SUFFIXES.join(", ")))
+/// Returns the index of a file's format in [`WEIGHT_FORMATS`].
+fn find_weight_format(name: &str) -> Option<usize> {
+    WEIGHT_FORMATS.iter().position(|suffixes| suffixes.iter().any(|suffix| name.ends_with(suffix)))
 }
 
 /// Returns whether a name is that of a model's file.
 pub(super) fn is_model_file(name: &str) -> bool {
-    name.ends_with(".onnx") || WEIGHT_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+    find_weight_format(name).is_some()
 }
 
 /// Fails if the files together are larger than `max_bytes`.
@@ -84,25 +103,22 @@ pub(super) fn check_size(files: &[(String, PathBuf)], max_bytes: u64) -> Result<
     Err(format!("the files have {total}, and the limit is {limit}; remove or shrink the largest, {} ({size})", largest.1))
 }
 
-fn list_directory(root: &Path, excluded: &[PathBuf]) -> Result<NamedFiles, String> {
-    let is_included = |entry: &DirEntry| {
-        entry.depth() == 0
-            || !(is_ignored(entry.path()) || entry.path().canonicalize().is_ok_and(|path| excluded.contains(&path)))
-    };
+fn list_directory(root: &Path, is_excluded: &dyn Fn(&Path) -> bool, max_files: usize) -> Result<NamedFiles, String> {
+    let is_included = |entry: &DirEntry| entry.depth() == 0 || !is_excluded(entry.path());
     let mut files = Vec::new();
     for entry in WalkDir::new(root).follow_links(true).into_iter().filter_entry(is_included) {
         let path = match entry {
             Ok(entry) if entry.file_type().is_file() => entry.into_path(),
             Ok(_) => continue,
             // The lock files of some editors are hidden links without a target.
-            Err(error) if error.depth() > 0 && error.path().is_some_and(is_ignored) => continue,
+            Err(error) if error.depth() > 0 && error.path().is_some_and(is_excluded) => continue,
             Err(error) => return Err(format!("cannot list {}: {}", root.display(), format_error_chain(&error))),
         };
         let name = path.strip_prefix(root).ok().and_then(Path::to_str).map(str::to_owned);
         files.push((name.ok_or_else(|| format!("the name of {} is not UTF-8; rename it", path.display()))?, path));
-        if files.len() > MAX_FILES {
+        if files.len() > max_files {
             return Err(format!(
-                "{} has more than {MAX_FILES} files; move what the job needs to its own directory",
+                "{} has more than {max_files} files; move what the job needs to its own directory",
                 root.display()
             ));
         }
@@ -110,12 +126,16 @@ fn list_directory(root: &Path, excluded: &[PathBuf]) -> Result<NamedFiles, Strin
     Ok(files)
 }
 
+fn is_hidden(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
+}
+
 /// Returns whether a path is hidden, generated, a notebook, a virtual environment or a store.
 fn is_ignored(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_document =
         |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().strip_suffix(".json").is_some_and(|stem| stem.len() == 64);
-    name.starts_with('.')
+    is_hidden(path)
         || ["__pycache__", "node_modules"].contains(&&*name)
         || [".pyc", ".egg-info", ".ipynb", "~"].iter().any(|suffix| name.ends_with(suffix))
         || ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"].iter().any(|marker| path.join(marker).exists())

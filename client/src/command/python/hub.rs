@@ -59,12 +59,8 @@ impl<'a> HubName<'a> {
     }
 
     /// Downloads the files that `select` keeps, unless they are cached. Returns their directory and their names.
-    pub async fn download(
-        &self,
-        select: impl FnOnce(Vec<String>) -> Result<Vec<String>, String>,
-        max_file_bytes: u64,
-    ) -> Result<(PathBuf, Vec<String>), String> {
-        let hub = HubClient::from_environment(max_file_bytes)?;
+    pub async fn download(&self, select: impl FnOnce(Vec<String>) -> Vec<String>) -> Result<(PathBuf, Vec<String>), String> {
+        let hub = HubClient::from_environment()?;
         let cache =
             find_cache_directory()?.join(&hash_bytes(hub.endpoint.as_str().as_bytes())[..16]).join(self.owner).join(self.name);
         let listing_file = cache.join(format!("{}.json", self.revision.replace('/', "%2F")));
@@ -84,7 +80,10 @@ impl<'a> HubName<'a> {
         })?;
         // Besides hidden files, this skips every name that would lead out of the cache.
         let is_visible = |name: &String| name.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
-        let names = select(siblings.into_iter().map(|file| file.rfilename).filter(is_visible).collect())?;
+        let names = select(siblings.into_iter().map(|file| file.rfilename).filter(is_visible).collect());
+        if names.is_empty() {
+            return Err(format!("the revision {sha} has no files of a model; check the name"));
+        }
         let directory = cache.join(&sha);
         for name in names.iter().filter(|name| !directory.join(name).exists()) {
             let segments: Vec<&str> =
@@ -125,11 +124,10 @@ struct HubClient {
     endpoint: Url,
     token: Option<String>,
     is_offline: bool,
-    max_file_bytes: u64,
 }
 
 impl HubClient {
-    fn from_environment(max_file_bytes: u64) -> Result<Self, String> {
+    fn from_environment() -> Result<Self, String> {
         let endpoint = Url::parse(env_var("HF_ENDPOINT").as_deref().unwrap_or(DEFAULT_ENDPOINT))
             .map_err(|error| format!("HF_ENDPOINT is not a URL: {error}"))?;
         let seconds = env_var("HF_HUB_DOWNLOAD_TIMEOUT").map_or(Ok(DEFAULT_TIMEOUT_SECONDS), |text| text.parse::<u64>());
@@ -140,7 +138,7 @@ impl HubClient {
             .map_err(|error| format_error_chain(&error))?;
         let is_offline =
             env_var("HF_HUB_OFFLINE").is_some_and(|value| ["1", "true", "yes", "on"].contains(&value.to_lowercase().as_str()));
-        Ok(Self { client, endpoint, token: find_token()?, is_offline, max_file_bytes })
+        Ok(Self { client, endpoint, token: find_token()?, is_offline })
     }
 
     /// Sends a GET request, and repeats it while the hub is throttling or unavailable.
@@ -182,7 +180,7 @@ impl HubClient {
             }
             status => return Err(format!("the hub answered {status} for {label}; {UNAVAILABLE_HINT}")),
         }
-        let (announced_bytes, mut received_bytes) = (response.content_length().unwrap_or(0), 0);
+        let announced_bytes = response.content_length().unwrap_or(0);
         if announced_bytes >= NOTICE_BYTES {
             eprintln!("downloading {} ({})", escape_value(&label), format::bytes(announced_bytes));
         }
@@ -191,10 +189,6 @@ impl HubClient {
         let mut file =
             std::fs::create_dir_all(directory).and_then(|()| tempfile::NamedTempFile::new_in(directory)).map_err(disk_error)?;
         while let Some(chunk) = response.chunk().await.map_err(network_error)? {
-            received_bytes += chunk.len() as u64;
-            if announced_bytes.max(received_bytes) > self.max_file_bytes {
-                return Err(format!("{label} is larger than {}; choose a smaller model", format::bytes(self.max_file_bytes)));
-            }
             file.write_all(&chunk).map_err(disk_error)?;
         }
         file.as_file().sync_all().map_err(disk_error)?;

@@ -1,34 +1,117 @@
 //! Snapshots of a job's Python code, lock file and pretrained models, which workers read from the store.
+//!
+//! A model can be larger than memory, so its files are read twice: for their hashes, and for the parts that the store lacks.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::{ExitReason, JobError};
 use sheaf_job_spec::features::pretrained::{HUB_FILES, inspect_model};
 use sheaf_job_spec::python::{PinnedModel, PretrainedSource, PythonPins};
 use sheaf_job_spec::{FeatureStep, Job};
+use sheaf_model_report::format;
 use sheaf_model_spec::user_code::FileBundle;
+use sheaf_python_host::bundle;
 
 use super::files::{self, NamedFiles};
 use super::hub::HubName;
 use crate::command::remote::RemoteCluster;
 use crate::command::setup::LoadedJobFile;
 use crate::error::CommandError;
+use crate::render::escape::escape_value;
 
 const MAX_CODE_BYTES: u64 = 64 << 20;
-const MAX_MODEL_BYTES: u64 = 2 << 30;
+/// The number of parts that are looked up or written at once. A coordinator accepts this many from one namespace.
+const CONCURRENT_PARTS: usize = 3;
+/// The number of missing parts from which their transfer is announced.
+const NOTICE_PARTS: usize = 8;
 
 /// The bundles of a job. It is empty for a job without Python.
 #[derive(Default)]
 pub struct CodeSnapshot {
     /// The bundles that the job was pinned to, if it uses Python.
     pub pins: Option<PythonPins>,
-    documents: BTreeMap<String, Bytes>,
-    code_files: NamedFiles,
+    bundles: Vec<LocalBundle>,
+}
+
+/// A bundle whose files have been hashed.
+struct LocalBundle {
+    /// The key of the job file that names the files.
+    key_path: String,
+    files: NamedFiles,
+    parts: Vec<String>,
+    /// Whether the files could be anything, so that they are uploaded only from the allowed directories.
+    is_confined: bool,
+}
+
+/// The place to which bundles are written.
+#[derive(Clone, Copy)]
+enum Destination<'a> {
+    Store(&'a DocumentStore),
+    Cluster(&'a RemoteCluster),
+}
+
+impl Destination<'_> {
+    /// Returns the hash unless the part is already there.
+    async fn find_missing(self, hash: String) -> Result<Option<String>, CommandError> {
+        let is_stored = match self {
+            Self::Store(store) => store.reuse(&hash).await?,
+            Self::Cluster(cluster) => cluster.reuse_document(&hash).await?,
+        };
+        Ok((!is_stored).then_some(hash))
+    }
+
+    async fn write(self, hash: String, part: Bytes) -> Result<(), CommandError> {
+        match self {
+            Self::Store(store) => Ok(store.put_bytes(&hash, part).await?),
+            Self::Cluster(cluster) => cluster.upload_document(&part).await,
+        }
+    }
+}
+
+impl LocalBundle {
+    /// Writes the parts that the destination lacks.
+    async fn send(self, destination: Destination<'_>) -> Result<(), CommandError> {
+        let lookups = stream::iter(self.parts.clone()).map(|hash| destination.find_missing(hash)).buffered(CONCURRENT_PARTS);
+        let mut missing: BTreeSet<String> = lookups.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        if missing.len() >= NOTICE_PARTS {
+            let [count, total] = [missing.len(), self.parts.len()].map(|count| format::count(count as u64));
+            eprintln!("storing {count} of the {total} parts of {}", escape_value(&self.key_path));
+        }
+
+        let to_error = |cause: String| CommandError::usage(format!("{}: {cause}", self.key_path));
+        let parts = bundle::pack(&self.files).map_err(|error| to_error(error.to_string()))?;
+        let new_parts = parts.zip(self.parts.clone()).filter_map(|(part, pinned_hash)| match part {
+            Ok((hash, part)) if hash == pinned_hash => missing.remove(&hash).then_some(Ok((hash, part))),
+            Ok(_) => Some(Err(to_error("the files changed while they were read; try again when they are complete".to_owned()))),
+            Err(error) => Some(Err(to_error(error.to_string()))),
+        });
+        let writes = stream::iter(new_parts).map_ok(|(hash, part)| destination.write(hash, part));
+        writes.try_buffer_unordered(CONCURRENT_PARTS).try_collect().await
+    }
+
+    /// Fails unless the files are in one of the canonical `roots`.
+    fn check_roots(&self, roots: &[PathBuf]) -> Result<(), CommandError> {
+        for (_, path) in &self.files {
+            let path = path.canonicalize().map_err(|error| CommandError::usage(format!("{}: {error}", path.display())))?;
+            if !roots.iter().any(|root| path.starts_with(root)) {
+                return Err(CommandError::usage(format!(
+                    "{}: {} is outside the job file's directory; to upload it, allow its directory with `--allow-root DIR`",
+                    self.key_path,
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Reads the files that a job's Python code needs, and ties the job to their hashes. It runs no code.
@@ -47,27 +130,20 @@ pub async fn pin_job(loaded: &LoadedJobFile, job: &mut Job) -> Result<CodeSnapsh
 impl CodeSnapshot {
     /// Writes the bundles to a store.
     pub async fn store(self, store: &DocumentStore) -> Result<(), CommandError> {
-        for (hash, bytes) in self.documents {
-            store.put_bytes(&hash, bytes).await?;
-        }
-        Ok(())
+        self.send(Destination::Store(store)).await
     }
 
-    /// Sends the bundles to a cluster. The code must be in one of `roots`, so that a job file from someone else cannot
-    /// upload an arbitrary directory.
+    /// Sends the bundles to a cluster. The code, and a model without a file of weights, must be in one of `roots`, so that
+    /// a job file from someone else cannot upload an arbitrary directory.
     pub async fn upload(self, cluster: &RemoteCluster, roots: &[PathBuf]) -> Result<(), CommandError> {
         let roots: Vec<PathBuf> = roots.iter().filter_map(|root| root.canonicalize().ok()).collect();
-        for (_, path) in &self.code_files {
-            let path = path.canonicalize().map_err(|error| CommandError::usage(format!("{}: {error}", path.display())))?;
-            if !roots.iter().any(|root| path.starts_with(root)) {
-                return Err(CommandError::usage(format!(
-                    "python.code: {} is outside the job file's directory; to upload it, allow its directory with `--allow-root DIR`",
-                    path.display()
-                )));
-            }
-        }
-        for (hash, bytes) in &self.documents {
-            cluster.upload_document(hash, bytes).await?;
+        self.bundles.iter().filter(|bundle| bundle.is_confined).try_for_each(|bundle| bundle.check_roots(&roots))?;
+        self.send(Destination::Cluster(cluster)).await
+    }
+
+    async fn send(self, destination: Destination<'_>) -> Result<(), CommandError> {
+        for bundle in self.bundles {
+            Box::pin(bundle.send(destination)).await?;
         }
         Ok(())
     }
@@ -76,29 +152,41 @@ impl CodeSnapshot {
         let section = job.python.as_deref().cloned().unwrap_or_default();
         let mut pins = PythonPins { environment: section.environment, models: Vec::new() };
         if let Some(path) = &section.code {
-            let to_error = |message: String| JobError::at("python.code", message);
-            let code_files = files::list_code(Path::new(path), &list_other_paths(loaded, job)).map_err(to_error)?;
-            pins.environment.code = Some(self.add_bundle(&code_files, MAX_CODE_BYTES).map_err(to_error)?);
-            self.code_files = code_files;
+            let files = files::list_code(Path::new(path), &list_other_paths(loaded, job));
+            pins.environment.code = Some(self.add_code("python.code", files, /* is_confined */ true)?);
         }
         if let Some(path) = &section.lock {
-            let bundle = files::list_lock(Path::new(path)).and_then(|files| self.add_bundle(&files, MAX_CODE_BYTES));
-            pins.environment.lock = Some(bundle.map_err(|message| JobError::at("python.lock", message))?);
+            let files = files::list_lock(Path::new(path));
+            pins.environment.lock = Some(self.add_code("python.lock", files, /* is_confined */ false)?);
         }
         for (key_path, source) in job.pretrained_sources() {
+            // Several functions may name one model, which is then read once.
+            if pins.models.iter().any(|model| model.source == source) {
+                continue;
+            }
             let to_error = |message: String| JobError::at(&key_path, format!("cannot use `{}`: {message}", source.location()));
             let (files, settings) = resolve_model(&source, &loaded.directory).await.map_err(to_error)?;
-            let files = self.add_bundle(&files, MAX_MODEL_BYTES).map_err(to_error)?;
+            let is_local = matches!(source, PretrainedSource::Weights(_)) && loaded.directory.join(source.location()).exists();
+            let has_weights = files.iter().any(|(name, _)| !name.contains('/') && files::is_model_file(name));
+            let files = self.add_bundle(&key_path, files, is_local && !has_weights).map_err(to_error)?;
             pins.models.push(PinnedModel { source, files, settings });
         }
         Ok(pins)
     }
 
-    fn add_bundle(&mut self, files: &[(String, PathBuf)], max_bytes: u64) -> Result<FileBundle, String> {
-        files::check_size(files, max_bytes)?;
-        let (bundle, documents) = sheaf_python_host::bundle::pack(files).map_err(|error| error.to_string())?;
-        self.documents.extend(documents);
-        Ok(bundle)
+    fn add_code(&mut self, key_path: &str, files: Result<NamedFiles, String>, is_confined: bool) -> Result<FileBundle, JobError> {
+        let bundle = files.and_then(|files| {
+            files::check_size(&files, MAX_CODE_BYTES)?;
+            self.add_bundle(key_path, files, is_confined)
+        });
+        bundle.map_err(|message| JobError::at(key_path, message))
+    }
+
+    fn add_bundle(&mut self, key_path: &str, files: NamedFiles, is_confined: bool) -> Result<FileBundle, String> {
+        let hashes = bundle::pack(&files).and_then(|parts| parts.map(|part| Ok(part?.0)).collect());
+        let parts: Vec<String> = hashes.map_err(|error| error.to_string())?;
+        self.bundles.push(LocalBundle { key_path: key_path.to_owned(), files, parts: parts.clone(), is_confined });
+        Ok(FileBundle { parts })
     }
 }
 
@@ -125,11 +213,11 @@ async fn resolve_model(source: &PretrainedSource, base: &Path) -> Result<(NamedF
         name.ok_or_else(|| format!("{} not found; write a local path, or a hub name as OWNER/NAME[@REVISION]", path.display()))?;
     match source {
         PretrainedSource::Step(step) => {
-            let select = |names: Vec<String>| Ok(names.into_iter().filter(|name| HUB_FILES.contains(&name.as_str())).collect());
-            inspect_step_model(step, &name.download(select, MAX_MODEL_BYTES).await?.0)
+            let select = |names: Vec<String>| names.into_iter().filter(|name| HUB_FILES.contains(&name.as_str())).collect();
+            inspect_step_model(step, &name.download(select).await?.0)
         }
         PretrainedSource::Weights(_) => {
-            let (directory, names) = name.download(files::select_weights, MAX_MODEL_BYTES).await?;
+            let (directory, names) = name.download(files::select_one_format).await?;
             Ok((names.iter().map(|name| (name.clone(), directory.join(name))).collect(), None))
         }
     }

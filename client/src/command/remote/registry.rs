@@ -1,11 +1,14 @@
 //! Calls to the model registry of a remote cluster.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde_json::json;
 use sheaf_cluster_requests::transfer::check_upload_size;
 use sheaf_cluster_runtime::connect::ClusterChannel;
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::ExitReason;
+use sheaf_model_interop::portable;
 use sheaf_model_registry::models::{AliasChangeReason, ModelRecord};
 use sheaf_model_registry::observation::MonitoringObservation;
 use sheaf_numeric::canonical_json::hash_bytes;
@@ -15,6 +18,9 @@ use tonic::Code;
 
 use super::{RemoteCluster, copy_pieces, parse_response, split_into_pieces};
 use crate::error::CommandError;
+
+/// The room that an upload leaves for a model's record.
+const RECORD_BYTES: u64 = 16 << 20;
 
 impl RemoteCluster {
     fn model_client(&self) -> ModelServiceClient<ClusterChannel> {
@@ -72,11 +78,39 @@ impl RemoteCluster {
         Ok(documents.put_bytes(hash, content.into()).await?)
     }
 
-    /// Publishes a portable model file as a new version of `name`.
-    pub async fn import_model(&self, name: &str, file: Bytes) -> Result<ModelRecord, CommandError> {
-        check_upload_size(file.len() as u64, 1).map_err(|reason| {
-            CommandError::usage(format!("cannot upload the model: {reason}\n  hint: import it directly, with --store"))
-        })?;
+    /// Publishes a model of a local store as a new version of `name`.
+    pub async fn import_model(
+        &self,
+        name: &str,
+        record: &ModelRecord,
+        documents: &DocumentStore,
+    ) -> Result<ModelRecord, CommandError> {
+        let check_size = |bytes: u64| {
+            check_upload_size(bytes, 1).map_err(|reason| {
+                CommandError::usage(format!("cannot upload the model: {reason}\n  hint: import it directly, with --store"))
+            })
+        };
+        let mut total_bytes = 0;
+        for hash in record.document_hashes() {
+            total_bytes += documents.stores().size(&documents.location(hash)?).await?.unwrap_or(0);
+        }
+
+        // The coordinator holds an upload in memory, so the parts of a large model with code are sent one by one.
+        let mut hashes: BTreeSet<&String> = record.document_hashes().collect();
+        if record.has_imported_code && check_size(total_bytes.div_ceil(3) * 4 + RECORD_BYTES).is_err() {
+            for hash in &record.blobs {
+                if hashes.remove(hash) && !self.reuse_document(hash).await? {
+                    let part = documents.get_bytes(hash).await?;
+                    check_size(part.len() as u64)?;
+                    self.upload_document(&part).await?;
+                }
+            }
+        }
+        let mut file = Vec::new();
+        portable::pack(record, hashes, documents, &mut file).await?;
+        check_size(file.len() as u64)?;
+
+        let file = Bytes::from(file);
         let to_message = |piece| v1::ImportModelRequest { namespace: self.namespace.clone(), name: name.to_owned(), piece };
         let messages: Vec<_> = split_into_pieces(&file).map(to_message).collect();
         parse_response(self.model_client().import_model(futures::stream::iter(messages)).await?.into_inner().record)

@@ -103,15 +103,17 @@ impl RemoteCluster {
         Ok(())
     }
 
-    /// Sends one part of a bundle of Python code or pretrained weights, unless the cluster already has it.
-    pub async fn upload_document(&self, hash: &str, content: &Bytes) -> Result<(), CommandError> {
+    /// Returns whether the cluster has a part of a bundle of Python code or pretrained weights, and if so keeps it there.
+    pub async fn reuse_document(&self, hash: &str) -> Result<bool, CommandError> {
         let request = v1::FindDocumentRequest { namespace: self.namespace.clone(), hash: hash.to_owned() };
-        if !self.data_client().find_document(request).await?.into_inner().is_stored {
-            let to_message = |piece| v1::UploadDocumentRequest { namespace: self.namespace.clone(), piece };
-            let messages: Vec<_> = split_into_pieces(content).map(to_message).collect();
-            // The coordinator hashes what it receives, and validates that the documents of a job exist.
-            self.data_client().upload_document(futures::stream::iter(messages)).await?;
-        }
+        Ok(self.data_client().find_document(request).await?.into_inner().is_stored)
+    }
+
+    /// Sends such a part. The coordinator hashes what it receives, and validates that the documents of a job exist.
+    pub async fn upload_document(&self, content: &Bytes) -> Result<(), CommandError> {
+        let to_message = |piece| v1::UploadDocumentRequest { namespace: self.namespace.clone(), piece };
+        let messages: Vec<_> = split_into_pieces(content).map(to_message).collect();
+        self.data_client().upload_document(futures::stream::iter(messages)).await?;
         Ok(())
     }
 

@@ -1,8 +1,10 @@
 //! Validation of requests that run Python code, which is either the job's own or that of a model that it refers to.
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Deserialize;
 use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_data_features::pipeline::artifact::PythonProvenance;
+use sheaf_data_storage::pin::MAX_CONCURRENT_LOOKUPS;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::Job;
 use sheaf_model_registry::models::ModelId;
@@ -32,12 +34,13 @@ pub async fn check_job_code(context: &CoordinatorContext, job: &Job) -> Result<(
     {
         return Err(reject("the request names local files, but has no snapshot of them".to_owned()).into());
     }
-    for hash in job.python_documents() {
+    let check = |hash: String| async move {
         if !is_content_hash(&hash) || !context.documents.contains(&hash).await? {
             return Err(reject(format!("document {hash:.64} of the job's code or pretrained model is not in the store")).into());
         }
-    }
-    Ok(())
+        Ok(())
+    };
+    stream::iter(job.python_documents()).map(check).buffered(MAX_CONCURRENT_LOOKUPS).boxed().try_collect().await
 }
 
 /// Returns whether a client's text can name a document.
@@ -73,7 +76,7 @@ pub async fn authorize_request(
             sources.extend(artifact.python.map(|python| (path, python.environment.device)));
         }
     }
-    sources.extend(job.uses_python().then(|| ("python", job.python_environment().device)));
+    sources.extend(job.uses_python().then(|| ("python", job.python_device())));
     let Some((path, _)) = sources.first() else { return Ok(None) };
     check_python_permission(context, path).await?;
     let needs_gpu = sources.iter().any(|(_, device)| *device == ComputeDevice::Cuda);
