@@ -10,24 +10,30 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import faulthandler
+import glob
 import os
 import resource
 import signal
 import socket
 import sys
 import threading
+import time
 from typing import NoReturn
 
 # `sheaf` passes its sockets as standard input and output, which are the descriptors that every wrapper preserves.
 _REQUESTS, _CONTROL, _OUTPUT = 0, 1, 2
 _PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
 _STACK_DUMP_SECONDS = 2
+_CLEANUP_SECONDS = 2
 
 
 def fork_supervised() -> socket.socket:
     """Forks, and returns the socket for requests in the child. The parent never returns."""
     if os.getpgrp() != os.getpid():
         os.setpgid(0, 0)
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
     if child := os.fork():
         _supervise(child)
     if sys.platform == "linux":
@@ -51,9 +57,12 @@ def _supervise(child: int) -> NoReturn:
     try:
         os.close(_REQUESTS)
         threading.Thread(target=_watch_control, args=(child, is_stopping), daemon=True).start()
-        code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        # Orphaned descendants end here too.
+        while (ended := os.wait())[0] != child:
+            pass
         if not is_stopping.is_set():
-            print(_describe_exit(code), file=sys.stderr, flush=True)
+            print(describe_exit(os.waitstatus_to_exitcode(ended[1])), file=sys.stderr, flush=True)
+        _kill_descendants()
     finally:
         os.killpg(0, signal.SIGKILL)
         os._exit(1)
@@ -72,7 +81,24 @@ def _watch_control(child: int, is_stopping: threading.Event) -> None:
         os.kill(child, signal.SIGKILL)
 
 
-def _describe_exit(code: int) -> str:
+def _kill_descendants() -> None:
+    """Kills the processes that have left the group. Each becomes a child of this one when its parent has ended."""
+    deadline = time.monotonic() + _CLEANUP_SECONDS
+    while time.monotonic() < deadline:
+        try:
+            while os.waitpid(-1, os.WNOHANG)[0]:
+                pass
+        except ChildProcessError:
+            return
+        for stat in glob.glob("/proc/[0-9]*/stat"):
+            with contextlib.suppress(OSError), open(stat, "rb") as file:
+                if int(file.read().rpartition(b")")[2].split()[1]) == os.getpid():
+                    os.kill(int(stat.split("/")[2]), signal.SIGKILL)
+        time.sleep(0.01)
+
+
+def describe_exit(code: int) -> str:
+    """Returns the reason why a process has ended, from its return code."""
     if code >= 0:
         return f"Python exited with code {code}"
     hint = "; the machine may have run out of memory" if -code == signal.SIGKILL else ""
