@@ -12,6 +12,7 @@ const ZERO_COPY_FIELDS: &[&str] = &[
     ".sheaf.v1.FetchChaptersResponse.chapters",
     ".sheaf.v1.FetchDocumentResponse.document",
     ".sheaf.v1.FetchMessageResponse.message",
+    ".sheaf.v1.NodeMessage.body",
     ".sheaf.v1.ImportModelRequest.piece",
     ".sheaf.v1.InspectDataResponse.report",
     ".sheaf.v1.ReadDownloadResponse.piece",

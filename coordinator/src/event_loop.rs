@@ -9,6 +9,7 @@
 //! broadcast variable a `chapter`, the step input a `message`, and the stage specification `work`.
 
 mod diagnostics;
+mod gangs;
 mod inputs;
 mod load;
 mod reduce_scatter;
@@ -22,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sheaf_cluster_scheduler::exchange::{ExchangeEvent, ExchangeMessage};
+use sheaf_cluster_scheduler::gang::GangEvent;
 use sheaf_cluster_scheduler::id::{FencingToken, JobId, Millis, StageId, Step, WorkerId};
 use sheaf_cluster_scheduler::step_loop::StepLoopEvent;
 use sheaf_cluster_scheduler::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
@@ -41,8 +43,8 @@ use crate::monitoring::metrics::CoordinatorMetrics;
 use crate::stages::aggregator_handle::{AggregatorCommand, StageOutput};
 use crate::stages::stage_timings::{StageTimings, StepClock};
 pub use inputs::{
-    DriverCommand, DriverStopReason, FinishedStage, LoopHandle, LoopInput, LoopLease, LoopProgress, PushedPartials, PushedValue,
-    ReadyStep, StageLaunch, ValueLabel, channel,
+    DriverCommand, DriverStopReason, FinishedStage, GangUpdate, LoopHandle, LoopInput, LoopLease, LoopProgress, PushedPartials,
+    PushedValue, ReadyStep, StageLaunch, ValueLabel, channel,
 };
 pub use load::{JobLoad, LoadSnapshot};
 pub use reduce_scatter::{KeyedPayload, ReduceScatterMode};
@@ -105,6 +107,7 @@ pub struct EventLoop {
     feeds: JobFeeds,
     workers: BTreeMap<WorkerId, WorkerEntry>,
     stages: BTreeMap<StageId, StageEntry>,
+    gangs: BTreeMap<JobId, gangs::GangEntry>,
     driver_commands: Option<mpsc::UnboundedSender<DriverCommand>>,
     next_worker_id: u64,
     heartbeat_interval: Duration,
@@ -153,6 +156,7 @@ impl EventLoop {
             feeds,
             workers: BTreeMap::new(),
             stages: BTreeMap::new(),
+            gangs: BTreeMap::new(),
             driver_commands: None,
             next_worker_id: 1,
             heartbeat_interval,
@@ -227,6 +231,13 @@ impl EventLoop {
             }
             LoopInput::Heartbeat(worker, heartbeat) => self.record_heartbeat(worker, &heartbeat),
             LoopInput::JobOutput(worker, output) => self.log_job_output(worker, output),
+            LoopInput::OpenGang(job, updates) => drop(self.gangs.insert(job, gangs::GangEntry::new(updates))),
+            LoopInput::CloseGang(job) => {
+                self.dispatch(SchedulerEvent::Gang { job: job.clone(), event: GangEvent::Released });
+                self.gangs.remove(&job);
+            }
+            LoopInput::NodeCommand(job, token, command) => self.send_node_command(&job, token, &command),
+            LoopInput::NodeReport(worker, report) => self.forward_node_report(worker, report),
             LoopInput::PythonQueryEnded(query) => self.send_end_to_python_workers(&query),
             LoopInput::RefreshGauges(reply) => {
                 self.metrics.refresh_gauges(&self.scheduler);
@@ -515,6 +526,7 @@ impl EventLoop {
                 let open = v1::OpenStage { stage, token, work: spec_hash, prepare, user_code_scope, claim };
                 self.send_to_worker(worker, WireCommand::OpenStage(open));
             }
+            SchedulerCommand::Gang { job, command } => self.execute_gang_command(&job, command),
             SchedulerCommand::Note(note) => self.record_scheduling_event(note),
             SchedulerCommand::Compute { worker, stage, step, token, ranges } => {
                 self.send_shard_assignment(worker, &stage, step, token, ranges, /* step_loop */ None)

@@ -3,10 +3,13 @@
 use std::path::Path;
 
 const PACKAGE: &str = "runner/sheaf_runner";
+/// The part of the Python package that a training script imports. Workers need not have the package.
+const SCRIPT_API: &str = "../../python/sheaf/_script.py";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed={PACKAGE}");
-    let mut entries = Vec::new();
+    println!("cargo::rerun-if-changed={SCRIPT_API}");
+    let mut entries = vec![format!(r#"("script_api.py", include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/{SCRIPT_API}")))"#)];
     for entry in std::fs::read_dir(PACKAGE)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.ends_with(".py") {

@@ -30,6 +30,7 @@ from ._program import (
     program,
 )
 from ._questions import Profile, profile, sql
+from ._script import Dataset, commit_checkpoint, dataset
 
 try:
     __version__ = metadata.version("sheaf-ml")
@@ -42,6 +43,7 @@ __all__ = [
     "CheckFailedError",
     "Cluster",
     "Comparison",
+    "Dataset",
     "Denied",
     "InvalidJob",
     "Job",
@@ -53,7 +55,9 @@ __all__ = [
     "SheafError",
     "Unreachable",
     "cluster",
+    "commit_checkpoint",
     "compare",
+    "dataset",
     "import_model",
     "model",
     "models",

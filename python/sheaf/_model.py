@@ -489,8 +489,9 @@ class Model(VersionedPickle, RecommenderQueries):
         path
             The file to write.
         format
-            `"onnx"`, `"sheaf"` for `import_model`, or `"safetensors"` for the weights of a PyTorch or Keras model. The
-            default is ONNX, unless the suffix of `path` is `.sheaf` or `.safetensors`.
+            `"onnx"`, `"sheaf"` for `import_model`, `"safetensors"` for the weights of a PyTorch or Keras model, or
+            `"folder"` for the output of a script. The default is ONNX, unless the suffix of `path` is `.sheaf` or
+            `.safetensors`.
         """
         file = Path(path).absolute()
         format = format or (file.suffix[1:] if file.suffix in (".sheaf", ".safetensors") else "onnx")

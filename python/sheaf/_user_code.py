@@ -83,6 +83,7 @@ def _find_path_settings(job: Mapping[str, Any]) -> list[tuple[dict[str, Any], st
     """Returns the settings that hold local paths. A model that is not a local file is a name on a hub."""
     steps = [step for step in job.get("features") or [] if isinstance(step, dict)]
     settings = [(job.get("python"), "code"), (job.get("python"), "lock"), (job.get("train"), "pretrained")]
+    settings += [(job.get("script"), "pretrained")]
     settings += [(arguments, "model") for step in steps for arguments in step.values()]
     return [
         (section, key)

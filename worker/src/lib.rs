@@ -13,7 +13,8 @@ mod inspection;
 pub mod metrics;
 mod options;
 pub mod resources;
-pub mod session;
+pub mod script_nodes;
+mod session;
 pub mod stage;
 mod user_code;
 

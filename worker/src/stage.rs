@@ -30,6 +30,7 @@ use sheaf_data_features::encoding::ShardBuilder;
 use sheaf_data_features::fitted::blobs::BlobLocations;
 use sheaf_data_features::reader::ShardReader;
 use sheaf_data_features::score::output_rows::CompiledRows;
+use sheaf_data_features::script::row_blocks::write_blocks;
 use sheaf_data_features::stage_spec::{StageSpecification, TaskOutput, encode_outputs, merge_outputs};
 use sheaf_data_output::files::{
     FileAssembler, FileDestination, FragmentTarget, LocalFragments, ROW_GROUP_BYTES, StagingLocation,
@@ -88,6 +89,8 @@ enum StageKind {
         to: Option<Box<FragmentTarget>>,
         staging: Option<Box<FileDestination>>,
     },
+    /// Writes the rows for a script. Each task has the shards from one of the `bounds` to the next.
+    WriteBlocks { reader: ShardReader, bounds: Vec<u32>, directory: String },
     /// Concatenates fragments into the files of an output.
     AssembleFiles { assembler: Box<FileAssembler>, destination: Box<FileDestination> },
 }
@@ -164,6 +167,13 @@ impl StageRunner {
                 let destination = Box::new(FileDestination::open(&resources.execution.stores, &output_dir, upload_prefix)?);
                 let assembler = Box::new(FileAssembler::new(&resources.execution.stores, &fragment_dir, &output));
                 (assembler.task_count(), StageKind::AssembleFiles { assembler, destination })
+            }
+            StageSpecification::WriteBlocks { dataset, output_dir: directory } => {
+                let dataset = pages.attach(dataset)?;
+                let mut bounds = dataset.without_paged_files().boundaries();
+                bounds.push(dataset.without_paged_files().shard_count());
+                let reader = ShardReader::open(dataset, resources.execution.stores.clone(), None).await?;
+                (bounds.len() as u32 - 1, StageKind::WriteBlocks { reader, bounds, directory })
             }
             StageSpecification::DescribeEnvironment { environment } => (1, StageKind::DescribeEnvironment(environment)),
             StageSpecification::Paged { .. } => return Err(ExecutionError::internal("the stage specification is paged twice")),
@@ -390,6 +400,15 @@ impl StageRunner {
                     output.files = Box::pin(local.assemble(std::mem::take(&mut output.fragments), destination)).await?;
                 }
                 Ok((serde_json::to_string(&output).map_err(ExecutionError::internal)?, summary))
+            }
+            StageKind::WriteBlocks { reader, bounds, directory } => {
+                let shards = bounds[task as usize]..bounds[task as usize + 1];
+                // A shard is held twice: as rows, and as its file.
+                let bytes = reader.estimate_working_bytes(shards.clone()).await?.saturating_mul(2);
+                let _grant = self.resources.cache.budget().reserve_working(bytes).await;
+                let written = write_blocks(reader, shards, &self.resources.execution.stores, directory).await?;
+                let rows = written.iter().flat_map(|shard| &shard.rows).copied().map(u64::from).sum();
+                Ok((serde_json::to_string(&written).map_err(ExecutionError::internal)?, (rows, None)))
             }
             StageKind::AssembleFiles { assembler, destination } => {
                 // The task holds the pieces that it reads ahead, and two copies of a row group.

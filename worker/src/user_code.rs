@@ -43,7 +43,7 @@ const MAX_ENDED_JOBS: usize = 256;
 /// The Python subprocesses of a worker. The inner host rejects the namespaces that the operator has not allowed.
 #[derive(Debug)]
 pub(crate) struct WorkerPython {
-    host: Arc<PythonHost>,
+    pub(crate) host: Arc<PythonHost>,
     /// The capabilities that the worker announces.
     pub(crate) support: Option<v1::PythonSupport>,
     output: broadcast::Sender<v1::JobOutput>,

@@ -231,11 +231,11 @@ pub struct CompareArgs {
 pub struct ExportArgs {
     /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
-    /// File format: `onnx` for other runtimes, `sheaf` to copy the complete model to another registry, or `safetensors`
-    /// for the weights of a PyTorch or Keras model
-    #[arg(long, default_value = "onnx", value_parser = ["onnx", "sheaf", "safetensors"])]
+    /// File format: `onnx` for other runtimes, `sheaf` to copy the complete model to another registry, `safetensors`
+    /// for the weights of a PyTorch or Keras model, or `folder` for the files that a script has written
+    #[arg(long, default_value = "onnx", value_parser = ["onnx", "sheaf", "safetensors", "folder"])]
     pub format: String,
-    /// Output file; overwritten if it exists
+    /// Output file, which is overwritten if it exists, or the new directory of `--format folder`
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
     /// Store location.

@@ -27,6 +27,7 @@ mod job_outcome;
 mod jobs;
 mod json_aliases;
 mod members;
+mod model_folder;
 mod model_tables;
 mod model_trust;
 mod models;

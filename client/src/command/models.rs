@@ -14,7 +14,7 @@ use sheaf_model_spec::user_code::FileBundle;
 use sheaf_numeric::canonical_json::hash_bytes;
 
 use super::target::CommandTarget;
-use super::{print, print_json, print_raw, print_warning};
+use super::{model_folder, print, print_json, print_raw, print_warning};
 use crate::atomic_file::{PendingFile, write_atomically};
 use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs};
 use crate::error::CommandError;
@@ -47,6 +47,7 @@ pub async fn show(args: ShowArgs) -> Result<ExitReason, CommandError> {
     // Tree models and recommenders have no tables, and their artifacts can be too large to load for a hint.
     let may_have_tables = record.importances.is_none() && record.job.columns.user.is_none();
     let hint = match args.output {
+        OutputFormat::Table if record.job.script.is_some() => model_folder::describe_files(&manifest["files"], &args.model),
         OutputFormat::Table if may_have_tables => describe_tables(&target, &record, &args.model).await.unwrap_or_default(),
         _ => String::new(),
     };
@@ -100,7 +101,9 @@ pub async fn card(args: CardArgs) -> Result<ExitReason, CommandError> {
 pub async fn render_card(target: &CommandTarget, reference: &str) -> Result<(String, String), CommandError> {
     let record = target.resolve(reference).await?;
     let (mut manifest, model) = (detailed_manifest(target, &record).await?, record.pinned_reference());
-    manifest["inputs"] = json!(target.load_artifact(&record).await?.pipeline.inputs);
+    if record.job.script.is_none() {
+        manifest["inputs"] = json!(target.load_artifact(&record).await?.pipeline.inputs);
+    }
     let mut observations = target.read_observations(model_name(&model), super::monitor::MAX_PLOTTED_OBSERVATIONS).await?;
     observations.retain(|observation| observation.model == model);
     let page = sheaf_model_report::html::render_model_card(&model, &manifest, &record.result, &observations);
@@ -119,9 +122,15 @@ async fn detailed_manifest(target: &CommandTarget, record: &ModelRecord) -> Resu
         profile.training_rows = None;
         manifest["profile"] = json!(profile);
     }
-    if (record.job.uses_python() || record.has_imported_code)
-        && let Some(PythonProvenance { environment, packages }) = target.load_artifact(record).await?.python
-    {
+    let mut python = None;
+    if record.job.script.is_some() {
+        let artifact = model_folder::load(target, record).await?;
+        manifest["files"] = model_folder::list_files(&artifact);
+        python = Some(PythonProvenance { environment: record.job.python_environment(), packages: artifact.packages });
+    } else if record.job.uses_python() || record.has_imported_code {
+        python = target.load_artifact(record).await?.python;
+    }
+    if let Some(PythonProvenance { environment, packages }) = python {
         let [code, lock] = [environment.code, environment.lock].map(|bundle| bundle.as_ref().map(identify_bundle));
         manifest["python"] =
             json!({"code_sha256": code, "lock_sha256": lock, "device": environment.device, "packages": packages});
@@ -152,32 +161,14 @@ fn identify_bundle(bundle: &FileBundle) -> String {
     }
 }
 
-/// Exports a model as ONNX, as safetensors or in Sheaf's portable format. The file is written atomically.
+/// Exports a model as ONNX, as safetensors, as a folder or in Sheaf's portable format. It is written atomically.
 pub async fn export(args: ExportArgs) -> Result<ExitReason, CommandError> {
     let target = CommandTarget::open(&args.command_target, &args.store).await?;
     let record = target.resolve(&args.model).await?;
-    let write_error = |error: std::io::Error| {
-        let message = format!("failed to write {}: {error}; choose another file with `--out`", args.out.display());
-        CommandError::new(ExitReason::Failed, message)
+    let size = match args.format.as_str() {
+        "folder" => model_folder::export(&target, &record, &args.out).await?,
+        _ => export_file(&target, &record, &args).await?,
     };
-    let (pending, mut out) = PendingFile::create(&args.out).map_err(write_error)?;
-    match args.format.as_str() {
-        "sheaf" => {
-            let documents = target.fetch_documents(&record, record.document_hashes()).await?.documents();
-            portable::pack(&record, record.document_hashes().collect(), &documents, &mut out).await?;
-        }
-        "safetensors" => out.write_all(&read_weights(&target, &record).await?).map_err(write_error)?,
-        _ => {
-            let artifact = target.load_artifact(&record).await?;
-            out.write_all(&onnx::export(&artifact).map_err(ExecutionError::from)?).map_err(write_error)?;
-            if let Some(warning) = onnx::describe_omitted_outputs(&artifact.model) {
-                print_warning(warning);
-            }
-        }
-    }
-    let size = out.metadata().map_err(write_error)?.len();
-    pending.commit(out).map_err(write_error)?;
-
     let file = args.out.display().to_string();
     match args.output {
         OutputFormat::Json => print_json(&json!({
@@ -186,6 +177,32 @@ pub async fn export(args: ExportArgs) -> Result<ExitReason, CommandError> {
         })),
         OutputFormat::Table => print(&format!("wrote {} as {} to {file} ({size} bytes)", args.model, args.format)),
     }
+}
+
+/// Writes a model as one file, and returns its size.
+async fn export_file(target: &CommandTarget, record: &ModelRecord, args: &ExportArgs) -> Result<u64, CommandError> {
+    let write_error = |error: std::io::Error| {
+        let message = format!("failed to write {}: {error}; choose another file with `--out`", args.out.display());
+        CommandError::new(ExitReason::Failed, message)
+    };
+    let (pending, mut out) = PendingFile::create(&args.out).map_err(write_error)?;
+    match args.format.as_str() {
+        "sheaf" => {
+            let documents = target.fetch_documents(record, record.document_hashes()).await?.documents();
+            portable::pack(record, record.document_hashes().collect(), &documents, &mut out).await?;
+        }
+        "safetensors" => out.write_all(&read_weights(target, record).await?).map_err(write_error)?,
+        _ => {
+            let artifact = target.load_artifact(record).await?;
+            out.write_all(&onnx::export(&artifact).map_err(ExecutionError::from)?).map_err(write_error)?;
+            if let Some(warning) = onnx::describe_omitted_outputs(&artifact.model) {
+                print_warning(warning);
+            }
+        }
+    }
+    let size = out.metadata().map_err(write_error)?.len();
+    pending.commit(out).map_err(write_error)?;
+    Ok(size)
 }
 
 /// Returns the safetensors file of a Python module.
@@ -228,6 +245,10 @@ fn manifest(record: &ModelRecord) -> Result<Value, CommandError> {
     let algorithm = record.job.train.as_ref().map(|t| t.algorithm.as_str());
     value["algorithm"] = json!(algorithm.or(record.imported.as_ref().map(|origin| origin.library.as_str())));
     value["parameters"] = json!(record.job.train.as_ref().map(TrainSpec::written_params));
+    if let Some(script) = &record.job.script {
+        value["algorithm"] = json!("script");
+        value["parameters"] = json!({"file": script.file, "arguments": script.arguments, "processes": script.processes});
+    }
     // The job's learner is only the best single trial.
     if let Some(ensemble) = record.result.tune.iter().flat_map(|tune| &tune.ensemble).find(|ensemble| ensemble.selected) {
         (value["algorithm"], value["parameters"]) = (json!("stacked ensemble"), json!({"members": ensemble.members.len()}));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use sheaf_cluster_requests::job_request::JobRequest;
-use sheaf_data_features::pipeline::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::{ModelArtifact, verify_artifact};
 use sheaf_data_storage::scratch::ScratchDir;
 use sheaf_job_spec::Job;
 use sheaf_model_registry::models::{AliasChange, AliasChangeReason, ModelRecord, ModelRegistry};
@@ -168,7 +168,8 @@ impl CommandTarget {
             return cluster.set_alias(name, alias, version, reason).await;
         }
         // Check that the model loads, as a cluster does, because servers that follow the alias will switch to it.
-        self.load_artifact(&self.resolve(&format!("{name}@{version}")).await?).await?;
+        let record = self.resolve(&format!("{name}@{version}")).await?;
+        verify_artifact(&self.local_registry.documents(), &record.job, &record.artifact, &record.sha256).await?;
         Ok(self.local_registry.set_alias(name, alias, version, reason).await?)
     }
 

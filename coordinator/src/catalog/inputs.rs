@@ -97,7 +97,7 @@ pub(crate) async fn follow_moved_tables(
     if job.tables.iter().all(|table| table.catalog_name.is_none()) {
         return Ok(());
     }
-    let is_training = job.train.is_some() || job.tune.is_some();
+    let is_training = job.train.is_some() || job.tune.is_some() || job.script.is_some();
     let warehouse = Warehouse::open(stores, &registry.json_store().base, &CatalogSettings::default())?;
     let state = warehouse.load().await?;
     for spec in &mut job.tables {
@@ -145,7 +145,7 @@ async fn resolve_names(
     job: &mut Job,
     names: Vec<(String, SqlDialect)>,
 ) -> Result<Vec<SharedRead>, ExecutionError> {
-    let is_training = job.train.is_some() || job.tune.is_some();
+    let is_training = job.train.is_some() || job.tune.is_some() || job.script.is_some();
     let mut resolver =
         NameResolver { shared, settings: job.catalog_settings(), ..NameResolver::new(warehouse, state, is_training) };
     for sql in job.tables.iter().flat_map(|table| &table.sql).chain(&job.prepare) {

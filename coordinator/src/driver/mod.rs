@@ -42,6 +42,7 @@ mod promote;
 mod publish;
 mod repetition;
 mod run;
+mod script;
 mod split;
 pub mod stage_aggregator;
 mod stage_runner;
@@ -138,6 +139,8 @@ enum DatasetRole {
     KeyRanges,
     /// The list of the files in which a statement changes rows.
     AffectedFiles,
+    /// A further table of a script, identified by its position in `script.tables`.
+    ScriptTable(u32),
 }
 
 /// The state of one running job.
@@ -324,6 +327,7 @@ impl JobDriver {
         Box::pin(extract::run(&mut driver, &spec.request, spec.existing.as_ref())).await?;
         let output = match (spec.request, spec.existing) {
             (JobRequest::Run { .. }, Some(existing)) => existing_model::run(&mut driver, &existing).await,
+            (JobRequest::Run { job }, None) if job.script.is_some() => Box::pin(script::run(&mut driver, &job)).await,
             (JobRequest::Run { job }, None) => run::run(&mut driver, &job).await,
             (JobRequest::Predict(request), _) => predict::run(&mut driver, &request).await,
         }?;
@@ -374,6 +378,7 @@ impl JobDriver {
             DatasetRole::KeyRanges => format!("{directory}/keys"),
             DatasetRole::AffectedFiles => format!("{directory}/affected"),
             DatasetRole::Labels => format!("{directory}/labelled"),
+            DatasetRole::ScriptTable(number) => format!("{directory}/table-{number}"),
         }
     }
 
@@ -439,6 +444,7 @@ impl JobDriver {
             DatasetRole::KeyRanges => "find keys",
             DatasetRole::AffectedFiles => "find files",
             DatasetRole::Labels => &format!("{phase} labels"),
+            DatasetRole::ScriptTable(_) => &format!("{phase} table"),
             DatasetRole::Check(_) | DatasetRole::ErrorLimit(_) => &format!("{phase} for checks"),
             _ => phase,
         };

@@ -11,6 +11,7 @@ use sheaf_learn_core::shard::{EncodedSchema, FeatureKind};
 use sheaf_model_interop::onnx;
 use sheaf_model_registry::job_result::{FeatureRanking, JobResult, ModelIdentity, NullableField, RankingCriterion, ResultState};
 use sheaf_model_registry::models::{ExportedFile, ModelId, ModelRecord};
+use sheaf_numeric::version::NUMERIC_VERSION;
 
 use super::inner_holdout::InnerHoldout;
 use super::job_rows::JobRows;
@@ -31,10 +32,7 @@ pub(super) async fn publish(
     violation: Option<String>,
 ) -> Result<DriverOutput, ExecutionError> {
     let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };
-    if let Some(result) = driver.enter_phase::<JobResult>("publish", "").await? {
-        if let Some(reference) = result.model.get().and_then(ModelIdentity::published_reference) {
-            driver.effects.record_published(format!("the model {reference}"));
-        }
+    if let Some(result) = enter_publish_phase(driver).await? {
         return Ok(DriverOutput { result, violation });
     }
     // Computing the profile can run a stage, during which the job could be stopped although its model is already published.
@@ -50,42 +48,21 @@ pub(super) async fn publish(
     };
     let schema = &artifact.pipeline.schema;
     let (intercept, coefficients) = artifact.model.kind().raw_coefficients(schema).unzip();
-    let unpublished_identity =
-        ModelIdentity { name: NullableField::Null, version: NullableField::Null, reference: None, sha256: report.sha256.clone() };
-    report.model = Some(unpublished_identity.clone());
+    report.model = Some(identify_unpublished(&report));
     let importances = artifact.model.kind().importances(schema);
     report.features = top_features(schema, importances.as_ref(), coefficients.as_ref());
     let has_imported_code = user_code::inherits_imported_code(driver).await?;
-    // Scoring reads the current versions of the model's tables, so only the result keeps the pinned ones.
-    let mut unpinned_job = Job::clone(job);
-    unpinned_job.set_table_versions(&BTreeMap::new());
-    // A model may be scored on another pool or cluster.
-    unpinned_job.pool = None;
-    // The record is stored with the job first, without a name or version. Publishing adds them.
     let record = ModelRecord {
-        name: None,
-        version: None,
-        sha256: report.sha256.clone(),
-        artifact: artifact_hash,
-        job_id: driver.job.0.clone(),
-        created: sheaf_data_storage::timestamp::format_rfc3339(driver.now_ns),
-        job: unpinned_job,
-        data_fingerprint: report.data_fingerprint.clone(),
         numeric_version: artifact.numeric_version,
-        code_version: env!("CARGO_PKG_VERSION").to_owned(),
-        result: report.build_result(driver, job, state),
         intercept: intercept.flatten(),
         coefficients,
         importances,
         centers: artifact.model.kind().cluster_centers(schema),
-        warm_start: driver.warm_start_model.clone(),
-        imported: None,
         blobs: artifact.list_blobs(job),
         has_imported_code,
-        carried: None,
-        exports: BTreeMap::new(),
         tables: table_read_options(&job.tables, &dataset_plan.with_all_tables().dataset),
         training_profile: Some(training_profile.clone()),
+        ..create_record(driver, job, &report, artifact_hash, state)
     };
     let registry = driver.context.registry.clone();
     registry.store_with_job(&record).await?;
@@ -97,24 +74,90 @@ pub(super) async fn publish(
         let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());
         driver.decide_commit(Some(training_profile)).await?;
         let exports = export_model(driver, publish_spec, &name, artifact).await?;
-        let carried = registry.find_carried(&record).await?;
-        let published = registry.publish(&name, ModelRecord { exports, ..record }).await?;
-        // An equivalent model keeps its version, and gets the newer rows.
-        if let Some(carried) = carried.filter(|_| published.job_id != driver.job.0) {
-            registry.store_carried(&published.job_id, driver.now_ns, &carried).await?;
-        }
-        driver.effects.record_published(format!("the model {name}@{}", published.version.unwrap_or_default()));
-        crash::crash_point("after-publish");
-        report.model = Some(ModelIdentity {
-            name: NullableField::Present(name.clone()),
-            version: published.version.into(),
-            ..unpublished_identity
-        });
-        report.promotion =
-            promote::update_aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.analysis).await?;
+        register(driver, job, &name, ModelRecord { exports, ..record }, &mut report).await?;
     }
     driver.finish_phase(&report.build_result(driver, job, state)).await?;
     Ok(DriverOutput { result: report.build_result(driver, job, state), violation })
+}
+
+/// Starts the phase, and returns the job's result if a previous leader has finished it.
+pub(super) async fn enter_publish_phase(driver: &mut JobDriver) -> Result<Option<JobResult>, ExecutionError> {
+    let result = driver.enter_phase::<JobResult>("publish", "").await?;
+    if let Some(reference) = result.as_ref().and_then(|result| result.model.get()?.published_reference()) {
+        driver.effects.record_published(format!("the model {reference}"));
+    }
+    Ok(result)
+}
+
+pub(super) fn identify_unpublished(report: &JobReportBuilder) -> ModelIdentity {
+    ModelIdentity { name: NullableField::Null, version: NullableField::Null, reference: None, sha256: report.sha256.clone() }
+}
+
+/// Returns the parts of a record that every model has. It is stored with the job first, without a name or version.
+pub(super) fn create_record(
+    driver: &JobDriver,
+    job: &Job,
+    report: &JobReportBuilder,
+    artifact: String,
+    state: ResultState,
+) -> ModelRecord {
+    // Scoring reads the current versions of the model's tables, so only the result keeps the pinned ones.
+    let mut unpinned_job = Job::clone(job);
+    unpinned_job.set_table_versions(&BTreeMap::new());
+    // A model may be scored on another pool or cluster.
+    unpinned_job.pool = None;
+    ModelRecord {
+        name: None,
+        version: None,
+        sha256: report.sha256.clone(),
+        artifact,
+        job_id: driver.job.0.clone(),
+        created: sheaf_data_storage::timestamp::format_rfc3339(driver.now_ns),
+        job: unpinned_job,
+        data_fingerprint: report.data_fingerprint.clone(),
+        numeric_version: NUMERIC_VERSION,
+        code_version: env!("CARGO_PKG_VERSION").to_owned(),
+        result: report.build_result(driver, job, state),
+        intercept: None,
+        coefficients: None,
+        importances: None,
+        centers: None,
+        warm_start: driver.warm_start_model.clone(),
+        imported: None,
+        blobs: Vec::new(),
+        has_imported_code: false,
+        carried: None,
+        exports: BTreeMap::new(),
+        tables: Vec::new(),
+        training_profile: None,
+    }
+}
+
+/// Registers a version of a model whose commit has been decided, and updates its aliases.
+pub(super) async fn register(
+    driver: &mut JobDriver,
+    job: &Job,
+    name: &str,
+    record: ModelRecord,
+    report: &mut JobReportBuilder,
+) -> Result<(), ExecutionError> {
+    let registry = &driver.context.registry;
+    let carried = registry.find_carried(&record).await?;
+    let published = registry.publish(name, record).await?;
+    // An equivalent model keeps its version, and gets the newer rows.
+    if let Some(carried) = carried.filter(|_| published.job_id != driver.job.0) {
+        registry.store_carried(&published.job_id, driver.now_ns, &carried).await?;
+    }
+    driver.effects.record_published(format!("the model {name}@{}", published.version.unwrap_or_default()));
+    crash::crash_point("after-publish");
+    report.model = Some(ModelIdentity {
+        name: NullableField::Present(name.to_owned()),
+        version: published.version.into(),
+        ..identify_unpublished(report)
+    });
+    report.promotion =
+        promote::update_aliases(driver, job, (name, published.version.unwrap_or_default()), &report.analysis).await?;
+    Ok(())
 }
 
 /// The maximum number of features listed in the job result.

@@ -49,7 +49,7 @@ pub fn select_pool(
 }
 
 /// Returns the directory of the stored batches of Python tables. All attempts of a job share it.
-fn locate_results(driver: &JobDriver) -> String {
+pub(super) fn locate_results(driver: &JobDriver) -> String {
     let first_job = driver.first_job.as_ref().unwrap_or(&driver.job.0);
     sheaf_data_storage::documents::join(&driver.context.store_root, &format!("jobs/{first_job}/results"))
 }

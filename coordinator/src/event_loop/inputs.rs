@@ -12,6 +12,7 @@ use sheaf_cluster_scheduler::coverage::ShardBlock;
 use sheaf_cluster_scheduler::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use sheaf_cluster_scheduler::stage::StagePlan;
 use sheaf_cluster_scheduler::{SchedulerEvent, ShareClaim, WaitReason};
+use sheaf_data_features::script::messages::NodeCommand;
 use sheaf_data_features::stage_spec::StageSpecification;
 use sheaf_errors::ExecutionError;
 use sheaf_learn_core::algorithm::ProgressMetric;
@@ -118,6 +119,14 @@ pub enum LoopInput {
     Heartbeat(WorkerId, v1::Heartbeat),
     /// A line that a job's Python code has printed on a worker.
     JobOutput(WorkerId, v1::JobOutput),
+    /// A driver follows its job's gang from now on.
+    OpenGang(JobId, mpsc::UnboundedSender<GangUpdate>),
+    /// A driver releases the slots of its job's gang, and no longer follows it.
+    CloseGang(JobId),
+    /// A driver's command for all nodes of one attempt of its gang.
+    NodeCommand(JobId, FencingToken, Box<NodeCommand>),
+    /// A report from a node of a gang.
+    NodeReport(WorkerId, v1::NodeMessage),
     /// The end of an ad-hoc query that could call Python. Workers treat its ID like a job's.
     PythonQueryEnded(JobId),
     /// Requests a refresh of the gauges. The reply also shows that the loop is responsive.
@@ -128,6 +137,27 @@ pub enum LoopInput {
     GetWaitReason(JobId, oneshot::Sender<Option<WaitReason>>),
     /// Requests the number of jobs of a namespace that are waiting to start.
     CountQueuedJobs(String, oneshot::Sender<usize>),
+}
+
+/// News for the driver of a training script.
+#[derive(Debug)]
+pub enum GangUpdate {
+    /// The gang has its slots.
+    Started {
+        /// Identifies the attempt.
+        token: FencingToken,
+        /// The worker and the host of each node.
+        nodes: Vec<(WorkerId, String)>,
+    },
+    /// A node of the attempt has sent a report.
+    Report {
+        /// The node.
+        node: u32,
+        /// The report as JSON.
+        body: Bytes,
+    },
+    /// The gang has lost its slots, for this reason if it had not given them up.
+    Stopped(Option<String>),
 }
 
 /// A step that is ready to start.

@@ -34,6 +34,10 @@ pub struct JobLoad {
     pub workers: BTreeSet<WorkerId>,
     /// The limits of its widest open stage.
     pub parallelism: Option<ParallelismLimit>,
+    /// The workers on which its gang runs.
+    pub gang_nodes: BTreeSet<WorkerId>,
+    /// The number of workers that its gang needs.
+    pub gang_workers: f64,
     /// The number of queued jobs per running job of its namespace.
     pub successors: f64,
     /// The features that it requires, if no available worker has them.
@@ -53,6 +57,9 @@ impl EventLoop {
         snapshot.workers = self.worker_summaries();
         for job in self.scheduler.running_jobs() {
             let load = snapshot.jobs.entry(job.clone()).or_default();
+            load.gang_nodes.extend(self.gangs.get(&job).into_iter().flat_map(|gang| &gang.nodes));
+            load.workers.extend(&load.gang_nodes);
+            load.gang_workers = self.scheduler.estimate_gang_workers(&job);
             load.successors = self.scheduler.measure_backlog(&job);
             if let Some(WaitReason::NoCapableWorker(requirement)) = self.scheduler.wait_reason(&job) {
                 load.unmet_requirement = Some(requirement);

@@ -24,7 +24,7 @@ pub(super) struct ActiveWorkload {
     pub pool: Option<String>,
     /// The workers on which it had work.
     pub workers: BTreeSet<WorkerId>,
-    /// The workers that run its query tasks, or have the only copy of its shuffle data.
+    /// The workers that run its script or its query tasks, or have the only copy of its shuffle data.
     pub pinned: BTreeSet<WorkerId>,
     pub demand: WorkloadDemand,
     pub unmet_requirement: Option<WorkerRequirement>,
@@ -87,10 +87,16 @@ impl WorkloadTracker {
                 known.demand.parallelism = limit;
             }
             known.pool = Some(context.fleet.find_pool(job));
+            known.demand.gang_workers = job_load.gang_workers;
+            if job_load.gang_workers > 0.0 {
+                // A gang cannot use more workers than it has asked for.
+                known.demand.parallelism = ParallelismLimit::default();
+            }
             known.demand.successors = job_load.successors;
             known.demand.lacks_capable_worker = job_load.unmet_requirement.is_some();
             known.unmet_requirement.clone_from(&job_load.unmet_requirement);
-            jobs.insert(job.clone(), ActiveWorkload { workers: job_load.workers.clone(), ..known.clone() });
+            let pinned = job_load.gang_nodes.clone();
+            jobs.insert(job.clone(), ActiveWorkload { workers: job_load.workers.clone(), pinned, ..known.clone() });
         }
         let mut workloads = Vec::new();
         for query in context.query_registry.list_activity(since.0) {

@@ -13,6 +13,7 @@ pub mod monitor;
 pub mod output_sections;
 mod outputs;
 mod prediction_intervals;
+mod script;
 pub mod search;
 mod table_change;
 pub mod table_versions;
@@ -232,6 +233,7 @@ async fn plan_with_pinned_models(
     let (submitted_job, job) = (job, expanded.as_ref().unwrap_or(job));
     let mut plan = match (&job.model, job.warm_start()) {
         _ if job.changes_table() => Box::pin(table_change::plan(sources, job, now_ns)).await,
+        _ if job.script.is_some() => Box::pin(script::plan(sources, job, now_ns)).await,
         (Some(reference), _) => {
             existing_model::plan_with_existing_model(sources, job, reference, pinned.existing_model, now_ns).await
         }
@@ -399,8 +401,8 @@ fn describe_plan(
     let split_needs_pass = matches!(job.split, Some(SplitSpec::Time(_) | SplitSpec::Random { strata: Some(_), .. }));
     let split_needs_pass = split_needs_pass || (job.folds().is_some() && job.fold_group().is_some());
     phases.extend((split_needs_pass && job.forecast.is_none()).then_some("split"));
-    // A job that uses an existing model fits no features.
-    phases.extend(job.model.is_none().then_some(["profile", "fit features"]).into_iter().flatten());
+    // A job that uses an existing model or a script fits no features.
+    phases.extend((job.model.is_none() && job.script.is_none()).then_some(["profile", "fit features"]).into_iter().flatten());
     phases.extend(job.tune.as_ref().map(|_| "tune"));
     phases.extend(job.write.features.as_ref().map(|_| "write features"));
     phases.extend(job.folds().filter(|_| job.tune.is_none()).map(|_| "cross-validate"));

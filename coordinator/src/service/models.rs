@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use sheaf_data_features::pipeline::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::verify_artifact;
 use sheaf_job_spec::file::is_registry_name;
 use sheaf_model_interop::portable::{self, BlobSource};
 use sheaf_model_registry::models::{AliasChangeReason, ModelRecord, RegistryError, check_alias_name, model_name};
@@ -229,7 +229,7 @@ async fn resolve_model(context: &CoordinatorContext, reference: &str) -> Result<
 }
 
 async fn check_model_loads(context: &CoordinatorContext, record: &ModelRecord) -> Result<(), Status> {
-    ModelArtifact::load(&context.documents, &record.artifact, &record.sha256).await.map(drop).map_err(internal_status)
+    verify_artifact(&context.documents, &record.job, &record.artifact, &record.sha256).await.map(drop).map_err(internal_status)
 }
 
 fn check_model_name(name: &str) -> Result<(), Status> {

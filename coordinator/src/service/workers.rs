@@ -387,6 +387,7 @@ fn decode_report(worker: WorkerId, report: Report) -> Result<LoopInput, MissingF
         Report::Hello(_) => return Err(MissingFieldError("a valid report (the worker sent a second hello)")),
         Report::Heartbeat(heartbeat) => LoopInput::Heartbeat(worker, heartbeat),
         Report::JobOutput(output) => LoopInput::JobOutput(worker, output),
+        Report::NodeReport(report) => LoopInput::NodeReport(worker, report),
         Report::SmallBlocks(blocks) => LoopInput::Partials(decode_partials(blocks)?),
         Report::Leaving(_) => LoopInput::Event(SchedulerEvent::DrainRequested { worker }),
         Report::Prepared(prepared) => {

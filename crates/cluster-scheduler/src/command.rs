@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use crate::coverage::ShardBlock;
 use crate::exchange::{ExchangeCommand, ExchangeMessage};
+use crate::gang::GangCommand;
 use crate::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use crate::replicated_state::FailKind;
 use crate::scheduling_note::SchedulingNote;
@@ -138,6 +139,13 @@ pub enum SchedulerCommand {
         stage: StageId,
         /// The step.
         step: Step,
+    },
+    /// A command for the gang that runs a job's training script.
+    Gang {
+        /// The job.
+        job: JobId,
+        /// The command.
+        command: GangCommand,
     },
     /// Records a scheduling event, such as a worker loss or a retry, in the job's log.
     Note(SchedulingNote),

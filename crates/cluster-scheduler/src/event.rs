@@ -12,6 +12,7 @@ use std::ops::Range;
 use crate::capabilities::{WorkerCapabilities, WorkerRequirement};
 use crate::coverage::ShardBlock;
 use crate::exchange::{ExchangeEvent, ExchangeMessage};
+use crate::gang::GangEvent;
 use crate::id::{FencingToken, JobId, Millis, StageId, Step, WorkerId};
 use crate::stage::StagePlan;
 use crate::step_loop::StepLoopEvent;
@@ -200,6 +201,13 @@ pub enum SchedulerEvent {
     StageClosed {
         /// The stage.
         stage: StageId,
+    },
+    /// An event of the gang that runs a job's training script.
+    Gang {
+        /// The job.
+        job: JobId,
+        /// The event.
+        event: GangEvent,
     },
     /// A timer tick, sent several times per second, on which timeouts, stragglers and deadlines are checked.
     Tick,

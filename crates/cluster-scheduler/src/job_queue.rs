@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::capabilities::WorkerRequirement;
+use crate::gang::GangSlots;
 use crate::id::{JobId, Millis};
 
 /// The reason why a job is not making progress.
@@ -41,6 +42,8 @@ pub enum WaitReason {
     OtherStatements(usize),
     /// No worker has the features that the job requires.
     NoCapableWorker(WorkerRequirement),
+    /// The processes of the job's script cannot all start.
+    GangSlots(GangSlots),
     /// No worker is available for some shards.
     NoWorkers {
         /// The display name of the stage.
@@ -109,6 +112,12 @@ impl fmt::Display for WaitReason {
                 write!(f, "waits for its turn: its namespace runs {}", pluralize(*count, "other short statement"))
             }
             WaitReason::NoCapableWorker(requirement) => write!(f, "waits for {requirement}"),
+            WaitReason::GangSlots(GangSlots { needed, total }) if total < needed => {
+                write!(f, "waits for more workers: the present ones have room for {total} of its {needed} processes")
+            }
+            WaitReason::GangSlots(GangSlots { needed, .. }) => {
+                write!(f, "waits until the scripts of other jobs leave room for {}", pluralize(*needed as usize, "slot"))
+            }
             WaitReason::NoWorkers { stage, shards, draining } => {
                 write!(
                     f,

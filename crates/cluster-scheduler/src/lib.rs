@@ -24,6 +24,7 @@ pub mod coverage;
 pub mod event;
 pub mod exchange;
 pub mod fair_share;
+pub mod gang;
 pub mod id;
 pub mod job_queue;
 pub mod lease;

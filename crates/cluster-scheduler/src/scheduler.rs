@@ -25,6 +25,7 @@ use partials::PartialShards;
 use crate::capabilities::{WorkerCapabilities, WorkerRequirement};
 use crate::command::SchedulerCommand;
 use crate::event::SchedulerEvent;
+use crate::gang::{GangEvent, GangQueue};
 use crate::id::{FencingToken, JobId, Millis, StageId, Step, Term, WorkerId};
 use crate::job_queue::{JobQueue, JobSchedulingInfo, NamespaceShares};
 use crate::lease::TokenIssuer;
@@ -45,6 +46,7 @@ pub struct SchedulerStateMachine {
     workers: WorkerMembership,
     jobs: JobQueue,
     stages: BTreeMap<StageId, StageRun>,
+    gangs: GangQueue,
     /// The shard placements of closed stages, which later stages over the same data reuse so that workers keep their
     /// cached shards.
     placement_cache: PlacementCache,
@@ -84,6 +86,7 @@ impl SchedulerStateMachine {
             workers: WorkerMembership::default(),
             jobs,
             stages: BTreeMap::new(),
+            gangs: GangQueue::default(),
             placement_cache,
             losses: RecentLosses::default(),
             excluded: ExcludedWorkers::default(),
@@ -100,7 +103,12 @@ impl SchedulerStateMachine {
         // Counting is cheap, because the number of open stages is on the order of the number of running jobs.
         self.active_stages = self.stages.values().filter(|run| run.has_step_in_progress()).count() as u32;
         let mut out = Vec::new();
+        // Placing gangs visits every worker, which is too slow for the frequent events of stages.
+        let may_start_gangs = matches!(event, SchedulerEvent::Gang { .. } | SchedulerEvent::Tick);
         self.dispatch_event(event, &mut out);
+        if may_start_gangs {
+            self.gangs.start_gangs(&self.workers, &mut self.tokens, &mut out);
+        }
         self.advance_exchanges(&mut out);
         self.schedule_suspect_shards(&mut out);
         out
@@ -179,8 +187,22 @@ impl SchedulerStateMachine {
                 self.close_stage(&stage, out);
                 self.finish_drains(out);
             }
+            SchedulerEvent::Gang { job, event } => self.handle_gang_event(job, event, out),
             SchedulerEvent::Tick => self.tick(out),
         }
+    }
+
+    fn handle_gang_event(&mut self, job: JobId, event: GangEvent, out: &mut Vec<SchedulerCommand>) {
+        match event {
+            GangEvent::Requested(request) if self.jobs.is_running(&job) => {
+                let requirement = self.requirements.get(&job).cloned().unwrap_or_default();
+                self.gangs.request(job, request, requirement, out);
+            }
+            GangEvent::Requested(_) => {}
+            GangEvent::Checkpointed => self.gangs.leave_draining_workers(&job, &self.workers, out),
+            GangEvent::Released => self.gangs.release(&job, out),
+        }
+        self.finish_drains(out);
     }
 
     fn add_worker(&mut self, worker: WorkerId, threads: u32, pool: String, out: &mut Vec<SchedulerCommand>) {
@@ -243,11 +265,12 @@ impl SchedulerStateMachine {
         self.finish_drains(out);
     }
 
-    /// Releases the draining workers that have no outstanding shards and hold no partials.
+    /// Releases the draining workers that have no outstanding shards, hold no partials and run no gang.
     fn finish_drains(&mut self, out: &mut Vec<SchedulerCommand>) {
         let draining: Vec<WorkerId> = self.workers.draining().iter().copied().collect();
         for worker in draining {
-            if self.outstanding_shards(worker) == 0 && !self.stages.values().any(|run| run.needs_holder(worker)) {
+            let is_needed = self.gangs.uses_worker(worker) || self.stages.values().any(|run| run.needs_holder(worker));
+            if self.outstanding_shards(worker) == 0 && !is_needed {
                 out.push(SchedulerCommand::DrainDone { worker });
                 self.remove_worker(worker, None, out);
             }
@@ -416,7 +439,9 @@ impl SchedulerStateMachine {
         out.extend(connected.map(|worker| SchedulerCommand::CloseStage { worker, stage: stage.clone() }));
     }
 
+    /// Closes the stages of a job, and ends its gang.
     fn close_stages(&mut self, job: &JobId, out: &mut Vec<SchedulerCommand>) {
+        self.gangs.release(job, out);
         // Stage IDs sort by job first, so the stages of one job form a contiguous range.
         let stage_id = |stage_id| StageId { job: job.clone(), number: stage_id };
         let stages: Vec<StageId> = self.stages.range(stage_id(0)..=stage_id(u32::MAX)).map(|(stage, _)| stage.clone()).collect();

@@ -9,6 +9,7 @@ mod autoscale;
 mod durable;
 mod exchange;
 mod fair_shares;
+mod gangs;
 mod properties;
 mod scale;
 mod timing;

@@ -111,6 +111,7 @@ impl CheckSource {
             pool: None,
             catalog: None,
             monitor: None,
+            script: None,
             tune: None,
             version,
             name,

@@ -17,6 +17,7 @@ pub mod preview;
 pub mod reader;
 pub mod roles;
 pub mod score;
+pub mod script;
 pub mod split;
 pub mod stage_spec;
 pub mod statistics;

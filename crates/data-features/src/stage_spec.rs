@@ -105,6 +105,14 @@ pub enum StageSpecification {
         /// The start of the files' final locations, if their uploads stay pending until the commit.
         upload_prefix: Option<String>,
     },
+    /// Writes the rows that a script reads. There is one task per load unit, and its output has the
+    /// [`ShardBlocks`](crate::script::row_blocks::ShardBlocks) of the shards that start there.
+    WriteBlocks {
+        /// The input rows.
+        dataset: Dataset,
+        /// The output directory.
+        output_dir: String,
+    },
     /// Starts a Python environment. There is one task, and its output has the versions of the packages.
     DescribeEnvironment {
         /// The environment.
@@ -153,6 +161,7 @@ impl StageSpecification {
             }
             StageSpecification::FindDuplicates { .. }
             | StageSpecification::AssembleFiles { .. }
+            | StageSpecification::WriteBlocks { .. }
             | StageSpecification::DescribeEnvironment { .. }
             | StageSpecification::Paged { .. } => String::new(),
             StageSpecification::Write { dataset, chunk_bounds: chunks, .. } => {

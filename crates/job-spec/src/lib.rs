@@ -19,6 +19,7 @@ pub mod python;
 mod python_pinning;
 mod recommender_query;
 pub mod reference;
+pub mod script;
 mod split;
 pub mod sql_models;
 mod table_change;
@@ -111,6 +112,9 @@ pub struct Job {
     /// search this is the first candidate, and in a model's record it is the winner.
     #[serde(default)]
     pub train: Option<TrainSpec>,
+    /// The user's own training script, in place of `train`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script: Option<Box<script::ScriptSpec>>,
     /// Hyperparameter search and model selection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tune: Option<Box<TuneSpec>>,
@@ -391,6 +395,7 @@ impl Job {
             split: None,
             features: Vec::new(),
             train: None,
+            script: None,
             tune: None,
             evaluate: EvaluateSpec::default(),
             monitor: None,

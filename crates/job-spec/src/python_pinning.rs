@@ -91,6 +91,7 @@ impl Job {
     /// Returns whether the job has a `python` section or anything that runs Python. Models that it names do not count.
     pub fn uses_python(&self) -> bool {
         self.python.is_some()
+            || self.script.is_some()
             || self.python_calls().next().is_some()
             || self.python_steps().next().is_some()
             || self.all_learners().any(TrainSpec::uses_python)
@@ -109,6 +110,7 @@ impl Job {
             hashes.extend(files.and_then(|value| FileBundle::deserialize(value).ok()).unwrap_or_default().parts);
         }
         hashes.extend(self.python_calls().flat_map(|call| &call.files).flat_map(|files| &files.parts).cloned());
+        hashes.extend(self.script.iter().flat_map(|script| &script.files).flat_map(|files| &files.parts).cloned());
         hashes.extend(environments.iter().flat_map(|environment| environment.document_hashes()).cloned());
         hashes.into_iter().collect()
     }
@@ -138,6 +140,9 @@ impl Job {
         let of_calls = functions.chain(tables).filter_map(|(path, call)| {
             Some((format!("{path}.{PRETRAINED_KEY}"), PretrainedSource::Weights(call.pretrained.clone()?)))
         });
+        let of_script = self.script.iter().flat_map(|script| script.pretrained.clone());
+        let of_calls =
+            of_calls.chain(of_script.map(|name| (format!("script.{PRETRAINED_KEY}"), PretrainedSource::Weights(name))));
         unique_in_order(of_steps.chain(of_calls).chain(of_learners.map(|source| (format!("train.{PRETRAINED_KEY}"), source))))
     }
 
@@ -155,6 +160,11 @@ impl Job {
         }
         if let Some(section) = &mut self.python {
             section.environment.clone_from(&pins.environment);
+        }
+        if let Some(script) = &mut self.script {
+            let source = script.pretrained.clone().map(PretrainedSource::Weights);
+            script.files =
+                pins.models.iter().find(|model| Some(&model.source) == source.as_ref()).map(|model| model.files.clone());
         }
         pins.pin_steps(&mut self.features);
         for learner in self.train.iter_mut().chain(self.tune.iter_mut().flat_map(|tune| &mut tune.learners)) {

@@ -13,6 +13,7 @@ impl Job {
     /// Returns whether the job does nothing with its prepared rows, except possibly to write them.
     pub fn only_writes(&self) -> bool {
         self.train.is_none()
+            && self.script.is_none()
             && self.model.is_none()
             && self.write.features.is_none()
             && self.all_steps().next().is_none()

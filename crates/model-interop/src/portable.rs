@@ -12,7 +12,7 @@ use std::io::{self, BufRead, Write};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_data_features::pipeline::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::{VerifiedArtifact, verify_artifact};
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_model_registry::models::ModelRecord;
@@ -153,11 +153,12 @@ pub async fn unpack(
     }
 
     // A model must not refer to other documents of the store, or to ones that garbage collection would not protect.
-    let artifact = ModelArtifact::load(documents, &packed.record.artifact, &packed.record.sha256).await?;
-    if artifact.list_blobs(&packed.record.job) != packed.record.blobs {
+    let ModelRecord { job, artifact, sha256, .. } = &packed.record;
+    let VerifiedArtifact { blobs, uses_python } = verify_artifact(documents, job, artifact, sha256).await?;
+    if blobs != packed.record.blobs {
         return Err(corrupt("its binary parts are not those of the model"));
     }
     // The file's own value of this field is not trusted.
-    let has_imported_code = artifact.uses_python() || packed.record.job.uses_python();
+    let has_imported_code = uses_python || job.uses_python();
     Ok(ModelRecord { has_imported_code, carried: None, ..packed.record })
 }

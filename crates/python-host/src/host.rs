@@ -1,5 +1,7 @@
 //! The host of user code: checks the operator's permission, starts subprocesses, and restarts those that crash.
 
+mod exclusive;
+
 use std::fmt;
 use std::io::{self, Write};
 use std::num::NonZero;

@@ -68,6 +68,15 @@ impl LocalFiles {
         self.scratch.path().join("runner")
     }
 
+    /// Creates an empty directory for one call. The user of a wrapper may write to it, if it knows the name.
+    pub(crate) fn create_work_directory(&self, has_wrapper: bool) -> io::Result<TempDir> {
+        let directory = tempfile::Builder::new().prefix("work-").rand_bytes(16).tempdir_in(self.scratch.path())?;
+        if has_wrapper {
+            fs::set_permissions(directory.path(), Permissions::from_mode(0o777))?;
+        }
+        Ok(directory)
+    }
+
     /// Returns the directory with the files of a bundle, and downloads them if necessary.
     pub(crate) fn fetch(
         &self,

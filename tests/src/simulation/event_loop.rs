@@ -102,7 +102,7 @@ impl SimWorld {
                 self.report_violation("protocol", format!("unexpected command {command:?}"));
             }
             SchedulerCommand::StepLoop(message) => self.execute_step_loop(message),
-            SchedulerCommand::Note(_) => {}
+            SchedulerCommand::Note(_) | SchedulerCommand::Gang { .. } => {}
             SchedulerCommand::Disconnect { worker, .. } => self.disconnect_worker(worker, false),
             SchedulerCommand::DrainDone { worker } => self.disconnect_worker(worker, true),
         }

@@ -37,6 +37,7 @@ pub(super) fn format_event(event: &SchedulerEvent) -> String {
         SchedulerEvent::StageClosed { stage } => format!("{stage} closed"),
         SchedulerEvent::SumArrived { .. }
         | SchedulerEvent::Exchange(_)
+        | SchedulerEvent::Gang { .. }
         | SchedulerEvent::StepLoop(_)
         | SchedulerEvent::QuotasChanged { .. }
         | SchedulerEvent::ShortStatementFound { .. }
@@ -73,6 +74,7 @@ pub(super) fn format_command(command: &SchedulerCommand) -> String {
         SchedulerCommand::AcceptSum { .. }
         | SchedulerCommand::RejectSum { .. }
         | SchedulerCommand::Exchange(_)
+        | SchedulerCommand::Gang { .. }
         | SchedulerCommand::StepLoop(_) => {
             format!("{command:?}")
         }

@@ -30,6 +30,7 @@ use crate::control_client::{CoordinatorClient, wrap_report};
 use crate::error::ShardFault;
 use crate::exchange::{HeldPartials, WorkerExchange, fetch, lock};
 use crate::resources::WorkerResources;
+use crate::script_nodes::ScriptNodes;
 use crate::stage::StageRunner;
 use crate::stage::file_pages::PageCache;
 use crate::stage::iterative_stage::FetchedStepInput;
@@ -49,6 +50,7 @@ pub(crate) struct CommandDispatcher {
     /// The cached pages of input file lists, which stage specifications refer to.
     pages: Arc<PageCache>,
     stages: BTreeMap<StageId, Arc<OpenStage>>,
+    script_nodes: ScriptNodes,
 }
 
 impl Drop for CommandDispatcher {
@@ -132,7 +134,16 @@ impl CommandDispatcher {
     ) -> Self {
         let exchange = resources.exchange.begin_session(worker, client.clone(), credentials);
         let pages = Arc::new(PageCache::new(client.clone(), resources.piece_bytes()));
-        Self { worker, client, reports, resources, exchange, pages, stages: BTreeMap::new() }
+        Self {
+            worker,
+            client,
+            reports,
+            resources,
+            exchange,
+            pages,
+            stages: BTreeMap::new(),
+            script_nodes: ScriptNodes::default(),
+        }
     }
 
     /// Starts executing a command. Returns an error if the command violates the protocol.
@@ -201,6 +212,7 @@ impl CommandDispatcher {
                 }
             }
             Command::EndJob(end) => self.resources.python.end_job(&end.job),
+            Command::NodeCommand(message) => self.script_nodes.dispatch(message, &self.resources, &self.reports)?,
             Command::Peers(list) => self.exchange.peers.replace(list.peers),
             Command::Reduce(reduce) => {
                 let DecodedStage(stage) = reduce.stage.clone().try_into()?;

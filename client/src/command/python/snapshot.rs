@@ -195,7 +195,10 @@ fn list_other_paths(loaded: &LoadedJobFile, job: &Job) -> Vec<PathBuf> {
     let outputs = job.predict.iter().map(|section| &section.to).chain(&job.write.prepared).chain(&job.write.features);
     let named = job.all_tables().map(|table| &table.path).chain(outputs).chain([&loaded.source.name]).map(PathBuf::from);
     let models = job.pretrained_sources().into_iter().map(|(_, source)| loaded.directory.join(source.location()));
-    named.chain(models).filter_map(|path| path.canonicalize().ok()).collect()
+    // A run outside Sheaf may have left a checkpoint, from which the script would resume.
+    let written = job.script.iter().flat_map(|script| [&script.checkpoints, &script.output]);
+    let written = written.filter_map(|path| Some(Path::new(job.python.as_ref()?.code.as_ref()?).join(path)));
+    named.chain(models).chain(written).filter_map(|path| path.canonicalize().ok()).collect()
 }
 
 /// Returns the files of a pretrained model and, for a step, its settings. A path below `base` wins over a hub name.

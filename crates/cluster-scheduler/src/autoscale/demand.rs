@@ -27,6 +27,9 @@ const FIXED_COST_SECONDS: f64 = 10.0;
 /// The share of a worker's memory that is planned for encoded rows.
 const CACHE_SHARE: f64 = 0.75;
 
+/// The amount by which fractions of a worker, such as three thirds, may add up to more than their exact sum.
+const ROUNDING_ERROR: f64 = 1e-9;
+
 /// The resources of one worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerSize {
@@ -65,6 +68,8 @@ pub struct WorkloadDemand {
     pub parallelism: ParallelismLimit,
     /// The size of the rows that it caches.
     pub memory_bytes: u64,
+    /// The workers that its gang needs, whatever their speed.
+    pub gang_workers: f64,
     /// Whether no connected worker can run it.
     pub lacks_capable_worker: bool,
     /// Whether its namespace has spent its budget. It may finish, but the cluster does not grow for it.
@@ -113,8 +118,11 @@ pub(super) fn count_needed_workers(
     let fixed_memory: f64 = fixed.iter().map(|worker| worker.memory_bytes as f64).sum();
     let for_memory = workloads.iter().map(count_caching_workers).sum::<f64>() - fixed_memory / memory;
 
+    let for_gangs = workloads.iter().map(|workload| workload.gang_workers).sum::<f64>() - fixed.len() as f64;
+
     // The casts turn a surplus into 0.
     let needs = [
+        ((for_gangs - ROUNDING_ERROR).ceil() as usize, "training scripts need more slots"),
         (for_memory.ceil() as usize, "the data needs more memory"),
         (for_speed as usize, "the estimated work needs more threads"),
     ];
@@ -153,6 +161,12 @@ mod tests {
         let parallelism = ParallelismLimit { tasks: 1_000, workers: 2 };
         assert_eq!(count(&[WorkloadDemand { parallelism, ..job(1e9, 0) }], &[]), 2);
         assert_eq!(count_needed_workers(&[job(1e9, 1_000)], None, &[], Millis(1)).0, 1);
+    }
+
+    #[test]
+    fn every_gang_gets_its_slots_however_short_it_is() {
+        let gang = |gang_workers| WorkloadDemand { gang_workers, ..job(1.0, 1) };
+        assert_eq!([count(&[gang(2.5)], &[]), count(&[gang(2.5), gang(1.5)], &[SIZE])], [3, 3]);
     }
 
     #[test]

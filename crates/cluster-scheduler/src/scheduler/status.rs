@@ -69,8 +69,13 @@ impl SchedulerStateMachine {
             }
             let number = |number| StageId { job: job.clone(), number };
             let mut stages = self.stages.range(number(0)..=number(u32::MAX));
-            stages.find_map(|(_, run)| self.stage_wait_reason(run))
+            stages.find_map(|(_, run)| self.stage_wait_reason(run)).or_else(|| self.gangs.wait_reason(job, &self.workers))
         })
+    }
+
+    /// Returns the number of workers that a job's gang needs, or 0 if it has none.
+    pub fn estimate_gang_workers(&self, job: &JobId) -> f64 {
+        self.gangs.estimate_workers(job, &self.workers)
     }
 
     /// Returns the reason why a stage is not making progress, if any.

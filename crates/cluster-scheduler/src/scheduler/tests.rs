@@ -33,6 +33,7 @@ fn format_command(command: &SchedulerCommand) -> String {
         SchedulerCommand::AcceptSum { .. }
         | SchedulerCommand::RejectSum { .. }
         | SchedulerCommand::Exchange(_)
+        | SchedulerCommand::Gang { .. }
         | SchedulerCommand::StepLoop(_) => format!("{command:?}"),
         SchedulerCommand::CompleteStep { stage, step } => format!("complete {stage}#{step}"),
         SchedulerCommand::Disconnect { worker, .. } => format!("disconnect {worker}"),

@@ -24,7 +24,12 @@ struct PoisonShard {
 impl SchedulerStateMachine {
     /// Handles the loss of a worker, whether it crashed or the scheduler disconnected it.
     pub(super) fn handle_worker_loss(&mut self, worker: WorkerId, reason: &str, out: &mut Vec<SchedulerCommand>) {
+        let had_gang = self.gangs.uses_worker(worker);
+        self.gangs.remove_worker(worker, reason, out);
         self.remove_worker(worker, Some(reason), out);
+        if had_gang {
+            self.finish_drains(out);
+        }
     }
 
     /// Removes a worker from all stages and reassigns its outstanding shards. `reason` is `None` after a completed

@@ -300,6 +300,7 @@ impl ReferenceModel {
             SchedulerCommand::AcceptSum { .. }
             | SchedulerCommand::RejectSum { .. }
             | SchedulerCommand::Exchange(_)
+            | SchedulerCommand::Gang { .. }
             | SchedulerCommand::StepLoop(_) => {
                 panic!("no event asked for {command:?}")
             }

@@ -282,6 +282,7 @@ impl TimedCluster {
             SchedulerCommand::AcceptSum { .. }
             | SchedulerCommand::RejectSum { .. }
             | SchedulerCommand::Exchange(_)
+            | SchedulerCommand::Gang { .. }
             | SchedulerCommand::StepLoop(_) => {
                 panic!("no event asked for {command:?}")
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use sheaf_cluster_runtime::connect::ClusterChannel;
-use sheaf_data_features::pipeline::artifact::ModelArtifact;
+use sheaf_data_features::pipeline::artifact::verify_artifact;
 use sheaf_model_registry::models::{AliasChange, AliasChangeReason, ModelRecord};
 use sheaf_model_registry::observation::{MonitoringObservation, ObservationLog};
 use sheaf_proto::v1::model_service_client::ModelServiceClient;
@@ -65,7 +65,7 @@ impl RegistryView {
         if let DataBackend::Store(store) = &self.backend {
             // Servers that follow the alias will switch to this version, so it must load.
             let record = self.resolve(format!("{name}@{version}")).await?;
-            ModelArtifact::load(&store.registry.documents(), &record.artifact, &record.sha256).await?;
+            verify_artifact(&store.registry.documents(), &record.job, &record.artifact, &record.sha256).await?;
             let reason = AliasChangeReason { author: store.user.clone(), ..reason };
             return Ok(store.registry.set_alias(name, alias, version, &reason).await?);
         }

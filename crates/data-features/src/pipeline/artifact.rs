@@ -17,6 +17,7 @@ use sheaf_numeric::version::NUMERIC_VERSION;
 use crate::features::FeatureOp;
 use crate::fitted::skew::SkewReference;
 use crate::pipeline::FeaturePipeline;
+use crate::script::folder::FolderArtifact;
 
 /// Everything that is needed to score prepared rows.
 ///
@@ -149,6 +150,12 @@ impl ModelArtifact {
         if format_version == 1 {
             let json: serde_json::Value = serde_json::from_slice(bytes).map_err(parse_error)?;
             legacy_hash = Some(canonical_json::hash(&json).map_err(parse_error)?);
+        } else if format_version == FolderArtifact::FORMAT_VERSION {
+            return Err(ExecutionError::new(
+                sheaf_errors::ExecutionErrorKind::Job,
+                "the model is the output of a script, which only its own framework can load; write its files with `sheaf models \
+                 export MODEL --format folder --out DIR`, and name that folder as `pretrained` of a Python table",
+            ));
         } else if format_version != FORMAT_VERSION {
             return Err(ExecutionError::internal(format!(
                 "the model has format version {format_version}, but this release supports only versions up to \
@@ -166,5 +173,29 @@ impl ModelArtifact {
     }
 }
 
-/// The version of the model format. Models of version 1 can still be read.
+/// What an artifact of any kind says about its model.
+#[derive(Debug)]
+pub struct VerifiedArtifact {
+    /// The hashes of its binary documents.
+    pub blobs: Vec<String>,
+    /// Whether it was trained with Python, or has a part that runs it.
+    pub uses_python: bool,
+}
+
+/// Verifies the artifact of a model that `job` has trained, which may be the output of a script.
+pub async fn verify_artifact(
+    documents: &DocumentStore,
+    job: &Job,
+    document: &str,
+    sha256: &str,
+) -> Result<VerifiedArtifact, ExecutionError> {
+    if job.script.is_some() {
+        let blobs = FolderArtifact::load(documents, document, sha256).await?.list_blobs(job);
+        return Ok(VerifiedArtifact { blobs, uses_python: true });
+    }
+    let artifact = ModelArtifact::load(documents, document, sha256).await?;
+    Ok(VerifiedArtifact { blobs: artifact.list_blobs(job), uses_python: artifact.uses_python() })
+}
+
+/// The version of the model format. Models of version 1 can still be read, and version 3 is a [`FolderArtifact`].
 pub const FORMAT_VERSION: u32 = 2;

@@ -11,7 +11,7 @@
 //! Compaction moves the rows of a Delta or Iceberg snapshot, so it counts as flat Parquet only if the job has a key.
 //!
 //! A job with ranking groups, output in another order than that of the files, Python or models in its query, or
-//! mini-batches from several shards is always materialized. So is one that reads a database.
+//! mini-batches from several shards is always materialized. So is one that reads a database or runs a script.
 //!
 //! Three conditions depend on the rows, so [`apply_counts`] checks them after the counting pass: the
 //! query must keep enough rows, the keys of its lookups must be unique, and their strings and lists must be small.
@@ -218,6 +218,7 @@ impl LimitChecks {
 /// Checks the conditions that do not depend on the tables.
 fn check_job(job: &Job, statement: &DistributedQuery) -> InPlaceResult<()> {
     require(job.columns.query.is_none(), "the rows of each ranking group must be adjacent")?;
+    require(job.script.is_none(), "the rows of a script are shuffled")?;
     require(statement.functions.is_empty(), "the query calls Python, which must run only once")?;
     require(statement.sql_models.is_empty(), "the query calls a model, which must run only once")
 }

@@ -70,6 +70,7 @@ impl StageSpecification {
             StageSpecification::Count { dataset }
             | StageSpecification::HashRows { dataset }
             | StageSpecification::Materialize { dataset, .. }
+            | StageSpecification::WriteBlocks { dataset, .. }
             | StageSpecification::Algorithm { dataset, .. }
             | StageSpecification::Write { dataset, .. } => Some(dataset),
             _ => None,
@@ -81,6 +82,7 @@ impl StageSpecification {
             StageSpecification::Count { dataset }
             | StageSpecification::HashRows { dataset }
             | StageSpecification::Materialize { dataset, .. }
+            | StageSpecification::WriteBlocks { dataset, .. }
             | StageSpecification::Algorithm { dataset, .. }
             | StageSpecification::Write { dataset, .. } => Some(dataset),
             _ => None,

@@ -27,6 +27,7 @@ pub const JOB: MapGrammar = MapGrammar {
         "split",
         "features",
         "train",
+        "script",
         "tune",
         "evaluate",
         "monitor",

@@ -230,6 +230,7 @@ impl LeaseModel {
             | SchedulerCommand::AcceptSum { .. }
             | SchedulerCommand::RejectSum { .. }
             | SchedulerCommand::Exchange(_)
+            | SchedulerCommand::Gang { .. }
             | SchedulerCommand::StepLoop(_) => {}
         }
     }

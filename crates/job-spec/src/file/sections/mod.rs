@@ -20,6 +20,7 @@ mod pool;
 pub mod predict;
 pub mod publish;
 mod python;
+mod script;
 mod search_space;
 pub mod split;
 mod sql_names;
@@ -58,8 +59,10 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     let mut tables = match fields.get("tables") {
         node if fields.entry("model").is_some() => tables::read_with_existing_model(reader, node),
         Some(node) => tables::read(reader, node),
-        // The query reads tables of the catalog.
-        None if fields.get("prepare").is_some() && reader.overrides.tables.is_empty() => Vec::new(),
+        // The query reads tables of the catalog, or the script loads its own data.
+        None if (fields.get("prepare").is_some() || fields.entry("script").is_some()) && reader.overrides.tables.is_empty() => {
+            Vec::new()
+        }
         None => {
             reader.report_missing(&fields, "tables").set_hint("declare at least one table: `tables: {rows: data/rows.parquet}`");
             Vec::new()
@@ -100,6 +103,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
         split,
         features,
         train: learners.first().cloned(),
+        script: fields.get("script").and_then(|n| script::read(reader, n)).map(Box::new),
         tune: None,
         evaluate,
         monitor: None,
@@ -152,6 +156,9 @@ fn read_required_name(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) ->
 /// Validates constraints that involve several sections. Runs only if every section is valid by itself.
 fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Job) {
     let key_span = |key: &str| fields.entry(key).map(|e| e.span).unwrap_or_default();
+    if let Some(spec) = &job.script {
+        return script::validate_job(reader, fields, job, spec);
+    }
     predict::validate_job(reader, fields, job);
     calibration_and_threshold::validate_job(reader, job);
     metric_thresholds::validate_job(reader, job);
@@ -243,7 +250,7 @@ pub fn schema() -> Value {
     POINT_IN_TIME.add_to_schema(json!({
         "type": "object",
         "required": ["version", "name"],
-        "anyOf": [{"required": ["tables"]}, {"required": ["model"]}, {"required": ["prepare"]}],
+        "anyOf": [{"required": ["tables"]}, {"required": ["model"]}, {"required": ["prepare"]}, {"required": ["script"]}],
         "additionalProperties": false,
         "patternProperties": {"^x-": {"description": "Ignored; use it to define YAML anchors"}},
         "properties": {
@@ -266,6 +273,7 @@ pub fn schema() -> Value {
             "split": split::schema(),
             "features": features::schema(),
             "train": train::schema(),
+            "script": script::schema(),
             "tune": tune::schema(),
             "evaluate": evaluate::schema(),
             "monitor": monitor::schema(),

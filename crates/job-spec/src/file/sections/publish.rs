@@ -63,7 +63,11 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &mut Job) -> O
 
 /// Reads `promote`, which is either an alias or a map with further settings.
 fn read_promotion_rule(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job) -> Option<PromotionRule> {
-    let (key_path, train) = ("publish.promote", job.train.as_ref()?);
+    let key_path = "publish.promote";
+    if job.script.is_some() {
+        reader.error_at(key_path, "`promote` compares metrics, which a script's output does not have").set_hint("write `alias`");
+    }
+    let train = job.train.as_ref()?;
     let task = registry::task(&train.algorithm, &train.params).filter(|task| task.has_metrics());
     if task.is_none() && reader.diagnostics.is_empty() {
         reader
