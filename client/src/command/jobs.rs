@@ -1,6 +1,6 @@
 //! Job management: `sheaf jobs list`, `show`, `report`, `logs` and `cancel`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
@@ -157,6 +157,7 @@ async fn stream_log(
     printer: &mut LogPrinter,
 ) -> Result<bool, LogStreamError> {
     let follow = request.follow;
+    printer.seen_lines.values_mut().for_each(|counts| counts.on_connection = 0);
     let mut lines = client.get_job_log(request).await?.into_inner();
     while let Some(response) = lines.message().await? {
         printer.print(response.line.unwrap_or_default()).map_err(LogStreamError::Failed)?;
@@ -177,16 +178,23 @@ struct LogPrinter {
     output: OutputFormat,
     /// The value of `--tail`: the number of existing lines to start with, or 0 for all.
     tail: u32,
-    /// The timestamp and text of each line received so far.
-    seen_lines: BTreeSet<(u64, String)>,
+    /// The lines received so far, by timestamp and text.
+    seen_lines: BTreeMap<(u64, String), LineCounts>,
     /// Whether the line that reports the end of the job has been received.
     has_final_line: bool,
+}
+
+/// How often a line has occurred. A job can print equal lines within a millisecond.
+#[derive(Default)]
+struct LineCounts {
+    shown: usize,
+    on_connection: usize,
 }
 
 impl LogPrinter {
     fn new(args: &LogsArgs) -> Self {
         let min_level = LEVELS.iter().position(|level| *level == args.level).unwrap_or(0);
-        Self { min_level, output: args.output, tail: args.tail, seen_lines: BTreeSet::new(), has_final_line: false }
+        Self { min_level, output: args.output, tail: args.tail, seen_lines: BTreeMap::new(), has_final_line: false }
     }
 
     /// Returns the number of recent lines to request. After a reconnect it is 0 (all), so that no line is missed.
@@ -196,12 +204,18 @@ impl LogPrinter {
 
     fn print(&mut self, line: v1::LogLine) -> Result<(), CommandError> {
         // After a reconnect the whole log is sent again. Skip the lines that `--tail` excluded the first time.
-        let is_before_tail = self.tail > 0 && self.seen_lines.first().is_some_and(|(first, _)| line.time_ms < *first);
+        let is_before_tail = self.tail > 0 && self.seen_lines.keys().next().is_some_and(|(first, _)| line.time_ms < *first);
         // The final line is never one of them, even if the clock of a new leader is behind.
         self.has_final_line |= is_final_line(&line);
-        if (is_before_tail && !is_final_line(&line)) || !self.seen_lines.insert((line.time_ms, line.text.clone())) {
+        if is_before_tail && !is_final_line(&line) {
             return Ok(());
         }
+        let counts = self.seen_lines.entry((line.time_ms, line.text.clone())).or_default();
+        counts.on_connection += 1;
+        if counts.on_connection <= counts.shown {
+            return Ok(());
+        }
+        counts.shown += 1;
         if self.seen_lines.len() > MAX_REMEMBERED_LINES {
             self.seen_lines.pop_first();
         }
