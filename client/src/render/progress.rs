@@ -371,7 +371,9 @@ fn with_rate(line: String, phase: &PhaseInfo, state: &PhaseState, seconds: f64) 
         None if state.done > 0 && state.rows == 0 => format::rate(state.done, seconds, phase.unit),
         None => String::new(),
     };
-    let rows = if state.rows > 0 { format::rate(state.rows_processed(), seconds, "rows") } else { String::new() };
+    // Without a finished shard or step, the rows are those of an earlier pass, such as the statistics before a training.
+    let has_progress = state.done > 0 || state.step.is_some();
+    let rows = if state.rows > 0 && has_progress { format::rate(state.rows_processed(), seconds, "rows") } else { String::new() };
     [line, rate, rows].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
 }
 

@@ -3,6 +3,7 @@
 use sheaf_cluster_scheduler::id::{JobId, StageId};
 use sheaf_cluster_scheduler::replicated_state::FailKind;
 use sheaf_cluster_scheduler::{SchedulingNote, SchedulingNoteKind};
+use sheaf_data_features::stage_spec::StageSpecification;
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
 use sheaf_proto::v1;
 use sheaf_proto::v1::watch_job_response::Event as WatchEvent;
@@ -43,9 +44,11 @@ impl EventLoop {
     pub(super) fn with_data_location(&self, message: String, shard: Option<(StageId, u32)>) -> String {
         let location = shard.and_then(|(stage, shard)| {
             let entry = self.stages.get(&stage)?;
-            // A module's batch has rows of several shards, and its error names the row that fails.
+            // An error of Python code names the row or its batch, whose shard may be another than the reported one.
             let is_user_error = entry.worker_error.as_ref().is_some_and(|error| error.code == Some(ErrorCode::UserCodeFailed));
-            (!is_user_error || !entry.launch.spec.trains_module()).then(|| entry.launch.spec.describe_source(shard))
+            let spec = entry.launch.spec.as_ref();
+            let has_key = matches!(spec, StageSpecification::Algorithm { dataset, .. } if !dataset.key.is_empty());
+            (!is_user_error || !(has_key || spec.trains_module())).then(|| spec.describe_source(shard))
         });
         match location.filter(|location| !location.is_empty()) {
             Some(location) => format!("{message} ({location})"),

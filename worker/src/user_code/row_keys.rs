@@ -42,10 +42,8 @@ impl RowKeyReader {
         let create_session = || self.execution.create_session(dataset.now_ns.unwrap_or_default());
         let positions = self.layout.compile_with_lazy_session(reader.schema(), create_session)?.trace_rows(&prepared)?;
         let Some(&position) = positions.get(row).filter(|_| positions.len() == shard_rows) else { return Ok(None) };
-        Ok(describe_row(&prepared.batch, &labels, position).or_else(|| {
-            let index = dataset.shard_row_range(shard..shard + 1).start + position as u64;
-            Some(format!("index {index} (with `columns.key`, its key would be shown)"))
-        }))
+        let label = describe_row(&prepared.batch, &labels, position);
+        Ok(Some(label.unwrap_or_else(|| "an unknown key (set `columns.key` to see it)".to_owned())))
     }
 }
 

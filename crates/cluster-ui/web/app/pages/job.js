@@ -98,7 +98,7 @@ function Output({ path, seconds }) {
     "Output",
     notice(error),
     html`<pre role="log" aria-label="Output">${lines.reverse().join("\n")}</pre>`,
-    data?.total > lines.length && link(`${path}?tab=logs`, "See the earlier lines"),
+    data && data.total > lines.length && link(`${path}?tab=logs`, "See the earlier lines"),
   );
 }
 
