@@ -31,6 +31,7 @@ from .supervisor import describe_exit
 _IDLE_POLL_SECONDS = 0.5
 _COMMAND_POLL_SECONDS = 0.01
 _DEFAULT_COMMIT_TIMEOUT_SECONDS = 600
+_CONNECT_SECONDS = 20
 _TAIL_LINES = 30
 _MAX_LINE_BYTES = 1900
 _CACHE_BYTES = 256 << 20
@@ -154,6 +155,8 @@ class _Node:
         self._create_directory()
         self._checkpoints.restore(self._request.arguments["checkpoint"])
         nodes = self._exchange_ports()
+        for host, ports in nodes[self._number + 1 :][:1]:
+            _check_route(host, ports[0])
         listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
         _start_thread(self._accept, listener)
 
@@ -303,6 +306,19 @@ class _Node:
             names = ", ".join(sorted(created)[:20]) or "nothing"
             print(f"`{self._script['output']}` has no files; the script has created: {names}")
         return changes
+
+
+def _check_route(host: str, unused_port: int) -> None:
+    """Fails if a firewall hides the next node, for which a framework would wait half an hour."""
+    try:
+        socket.create_connection((host, unused_port), _CONNECT_SECONDS).close()
+    except ConnectionRefusedError:
+        pass
+    except OSError as error:
+        raise UserError(
+            f"another node cannot be reached on port {unused_port} of {host}: {error}; let the workers connect to each "
+            "other on the ports from 32768, or set `script.processes_per_node` to run all processes on one worker"
+        ) from None
 
 
 def _describe_lone_commit(rank: int) -> UserError:
