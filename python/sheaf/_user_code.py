@@ -84,7 +84,9 @@ def _find_path_settings(job: Mapping[str, Any]) -> list[tuple[dict[str, Any], st
     steps = [step for step in job.get("features") or [] if isinstance(step, dict)]
     settings = [(job.get("python"), "code"), (job.get("python"), "lock"), (job.get("train"), "pretrained")]
     settings += [(job.get("script"), "pretrained")]
-    settings += [(arguments, "model") for step in steps for arguments in step.values()]
+    settings += [(arguments, key) for step in steps for arguments in step.values() for key in ("model", "pretrained")]
+    for entries in (job.get("functions"), job.get("tables")):
+        settings += [(entry, "pretrained") for entry in entries.values()] if isinstance(entries, dict) else []
     return [
         (section, key)
         for section, key in settings

@@ -41,6 +41,10 @@ class Scale:
         return values * self.factor
 
 
+def read_word(index: int, pretrained: str) -> str:
+    return Path(pretrained, "words.list").read_text().split()[index]
+
+
 def count_items(rows: pd.DataFrame):
     return {"total": rows["items"].sum()}
 
@@ -75,6 +79,17 @@ class Source(unittest.TestCase):
 
 
 class Jobs(Case):
+    def test_the_pretrained_folder_of_a_function_is_relative_to_the_working_directory(self):
+        Path("vocabulary").mkdir()
+        Path("vocabulary/words.list").write_text("zero one")
+        sheaf.Job(
+            tables={"rows": pd.DataFrame({"k": [1]})},
+            functions={"word": {"call": read_word, "pretrained": "vocabulary"}},
+            prepare="SELECT word(k) AS word FROM rows",
+            write={"prepared": str(Path("words").absolute())},
+        ).run(quiet=True)
+        self.assertEqual(pd.read_parquet("words").word.tolist(), ["one"])
+
     def test_functions_and_classes_equal_the_same_sql(self):
         rows = orders().dropna()
         shared = {
