@@ -92,7 +92,14 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<PythonSec
 }
 
 fn read_device(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<ComputeDevice> {
-    let name = reader.keyword(fields.get("device")?, &fields.path_of("device"), &["cpu", "cuda"], &["mps"])?;
+    let node = fields.get("device")?;
+    let path = fields.path_of("device");
+    // The most similar name would be `cpu`.
+    if matches!(&node.value, YamlValue::Scalar { text, .. } if text == "gpu") {
+        reader.error_at(&path, format!("`{path}` cannot be `gpu`")).set_hint("write `cuda`");
+        return None;
+    }
+    let name = reader.keyword(node, &path, &["cpu", "cuda"], &["mps"])?;
     Some(if name == "cuda" { ComputeDevice::Cuda } else { ComputeDevice::Cpu })
 }
 
