@@ -175,7 +175,7 @@ class Folders(PretrainedCase):
         # The first parts differ from each other, and exceed the limit of one upload. The others are equal.
         self.write_files(self.directory, {"model/config.json": b"{}"})
         with (self.directory / "model/model.safetensors").open("wb") as file:
-            for index in range(20):
+            for index in range(10):
                 file.seek(index * 32 * MIB)
                 file.write(b"%d" % index)
             file.truncate(2100 * MIB)
@@ -188,35 +188,40 @@ class Folders(PretrainedCase):
         )
         worker, exported = self.cluster.add_worker(), self.directory / "job.sheaf"
         run_within(500, f"submit {self.directory}/job.yaml --watch --quiet")
+        self.assertLess(read_peak_mib(worker), 500)
+        self.cluster.kill(worker)
+        for folder in [self.directory / "model", *self.cluster.root.glob("sheaf-user-code-*")]:
+            shutil.rmtree(folder)
+
         run_within(500, f"models export job --remote --format sheaf --out {exported}")
-        shutil.rmtree(self.directory / "model")
         for name in self.list_large_parts():
             (self.objects / name).unlink()
         run_within(500, f"models import {exported} --remote --name copy")
-        self.assertLess(max(map(read_peak_mib, [worker, *self.cluster.coordinators.values()])), 600)
-
-        self.cluster.kill(worker)
-        for folder in self.cluster.root.glob("sheaf-user-code-*"):
-            shutil.rmtree(folder)
+        exported.unlink()
+        self.assertLess(read_peak_mib(self.cluster.coordinators[1]), 500)
         self.cluster.add_worker()
-        self.cluster.run("predict copy --remote --allow-python --input rows.parquet --to scored")
+        self.cluster.run("predict copy --remote --allow-python --table rows=rows.parquet --to scored")
         self.assertEqual(sorted(pd.read_parquet(self.directory / "scored").prediction.round(3)), [2, 4, 8])
 
 
 class Devices(PretrainedCase):
     def test_only_the_functions_that_need_a_gpu_get_one(self):
         self.cluster.add_worker()
-        for default, decoding, inference in [("cpu", None, "cuda"), ("cuda", "cpu", None)]:
+        for default, decoding, inference in [("cpu", {}, {"device": "cuda"}), ("cuda", {"device": "cpu"}, {})]:
             returns = {"x": "float64", "decoded_on": "utf8"}
-            decoded = {"python": "mine:add_device", "from": "rows", "returns": returns, "device": decoding}
+            decoded = {"python": "mine:add_device", "from": "rows", "returns": returns} | decoding
             self.write_job(
                 python={"code": "src", "device": default},
                 tables={"rows": "rows.parquet", "decoded": decoded},
-                functions={"infer": {"call": "mine:find_device", "returns": "utf8", "device": inference}},
+                functions={"infer": {"call": "mine:find_device", "returns": "utf8"} | inference},
                 prepare="SELECT decoded_on, infer(x) AS inferred_on FROM decoded",
                 write={"prepared": "out"},
             )
             if default == "cpu":
-                self.assertIn("`--gpus`", self.cluster.run("sql --remote --job job.yaml 'FROM decoded'", None).stderr)
+                self.assertIn(
+                    "`--gpus`", self.cluster.run("sql 'SELECT infer(x) FROM rows' --job job.yaml", None).stderr
+                )
                 self.cluster.add_worker("--allow-python --gpus 5")
             self.assertEqual(self.submit().to_numpy().tolist(), [["<>", "<5>"]] * 3)
+        self.write_job(python={"device": "gpu"}, write={"prepared": "out"})
+        self.assertIn("write `cuda`", self.cluster.run("plan job.yaml", code=2).stderr)

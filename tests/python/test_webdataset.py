@@ -25,12 +25,12 @@ def pack(files, format=tarfile.PAX_FORMAT):
 
 
 class Shards(Case):
-    def write_shards(self, shards, **table):
+    def write_shards(self, shards):
         shutil.rmtree(self.folder / "shards", ignore_errors=True)
         (self.folder / "shards").mkdir()
         for name, content in shards.items():
             (self.folder / "shards" / name).write_bytes(content)
-        tables = {"t": {"path": "shards", "format": "webdataset"} | table}
+        tables = {"t": {"path": "shards", "format": "webdataset"}}
         self.write("job", tables=tables, prepare="SELECT * FROM t", write={"prepared": "out", "mode": "overwrite"})
 
     def read(self):
@@ -99,5 +99,6 @@ class Shards(Case):
                 self.assertIn("0.tar", error)
 
     def test_the_format_is_not_inferred(self):
-        self.write_shards({"0.tar": pack([("a.txt", b"one")])}, format=None)
+        self.write_shards({"0.tar": pack([("a.txt", b"one")])})
+        self.write("job", tables={"t": "shards"}, write={"prepared": "out"})
         self.assertIn(b"format: webdataset", self.sheaf("run job.yaml", codes=(2,)).stderr)
