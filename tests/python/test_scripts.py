@@ -155,7 +155,7 @@ class Rows(ScriptCase):
         self.assertEqual(found["batch"], {name: list(map(repr, values)) for name, values in columns.items()})
         self.assertEqual((found["shapes"], found["held"]), ([[3, 2], 1], [[1, "ä"]]))
         model = json.loads(self.sheaf("models show tuned@candidate -o json").stdout)
-        self.assertEqual((model["version"], model["result"]["table_versions"]), (1, {"lake": 1}))
+        self.assertEqual((model["version"], model["result"]["table_versions"]["lake"]["version"]), (1, 1))
         self.assertEqual(sorted(model["files"]), ["batch", "held", "shapes"])
 
 
@@ -176,7 +176,7 @@ class Registry(ScriptCase):
             self.sheaf(f"run {job}")
         self.assertEqual([model["version"] for model in json.loads(self.sheaf("models list -o json").stdout)], [1])
 
-        for line in ("promote tuned@1 --to production", "show tuned", "card tuned --out card.html"):
+        for line in ("promote tuned@1 production", "show tuned", "card tuned --out card.html"):
             self.sheaf(f"models {line}")
         self.sheaf("models export tuned --format sheaf --out tuned.sheaf")
         self.sheaf("models import tuned.sheaf --name copy --store other")

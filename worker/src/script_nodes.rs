@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::value::RawValue;
 use sheaf_cluster_scheduler::id::FencingToken;
-use sheaf_data_features::script::folder::{FolderChanges, StoredFolder};
+use sheaf_data_features::script::folder::{FolderChanges, StoredCheckpoint, StoredFolder};
 use sheaf_data_features::script::messages::{AgentRequest, NodeCommand, NodeReport, NodeStart, ScriptPlan};
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_data_storage::json_store::JsonStore;
@@ -131,13 +131,13 @@ impl ScriptNode {
         let store = JsonStore { stores: self.stores.clone(), base: self.start.scope.store.clone() };
         let plan: ScriptPlan = store.read(&self.start.plan_file).await?.ok_or_else(|| missing(&self.start.plan_file))?;
         let checkpoints = JsonStore { base: self.start.checkpoint_directory.clone(), ..store };
-        let checkpoint: StoredFolder = match &self.start.checkpoint_file {
+        let checkpoint: StoredCheckpoint = match &self.start.checkpoint_file {
             Some(file) => checkpoints.read(file).await?.ok_or_else(|| missing(file))?,
-            None => StoredFolder::default(),
+            None => StoredCheckpoint::default(),
         };
 
         let (requests, mut inbox) = mpsc::channel(1);
-        let call = self.start_call(host, &plan, &checkpoint, AgentCallback(requests))?;
+        let call = self.start_call(host, &plan, &checkpoint.folder, AgentCallback(requests))?;
         // The inbox closes when the call ends.
         while let Some((request, payloads, reply)) = inbox.recv().await {
             // The call waits for the answer, so sending cannot fail.

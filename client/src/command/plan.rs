@@ -123,7 +123,10 @@ fn render_plan(plan: &ValidatedJobPlan, history_sql: Option<&str>, with_sql: boo
         ("used", ColumnAlign::Left),
         ("reason", ColumnAlign::Left),
     ];
-    let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(style, &headers, &columns), plan.phases.join("\n  "));
+    // A script chooses its columns itself.
+    let is_script = columns.is_empty() && plan.phases.iter().any(|phase| phase == "train");
+    let mut out = if is_script { String::new() } else { format!("Columns\n{}\n\n", table(style, &headers, &columns)) };
+    out.push_str(&format!("Phases\n  {}\n", plan.phases.join("\n  ")));
     out.extend(plan.preparation.as_ref().map(render_preparation));
     if let Some(sql) = history_sql {
         out.push_str("\nPoint-in-time features (the view `history`), as SQL\n");
@@ -136,6 +139,7 @@ fn render_plan(plan: &ValidatedJobPlan, history_sql: Option<&str>, with_sql: boo
     // A shard is a fixed range of rows. A load unit is a Parquet row group, which a worker reads and divides into
     // shards.
     out.push_str(&match plan.rows {
+        _ if is_script => String::new(),
         0 => "\nthe number of rows is unknown until the query has run\n".to_owned(),
         rows => format!(
             "\n{} rows before filters in {}{} shards; about {} of memory for the encoded data, across all workers\n",

@@ -288,6 +288,12 @@ fn next_steps_section(result: &JobResult, flags: &str, style: &OutputStyle) -> O
         (Some(observation), _) => {
             vec![format!("sheaf monitor {} --history{flags}", observation.model)]
         }
+        // Only a script trains without a summary.
+        (None, Some(model))
+            if result.training.get().is_none() && result.phases.iter().flatten().any(|phase| phase.name == "train") =>
+        {
+            vec![format!("sheaf models export {model} --format folder --out DIR{flags}")]
+        }
         (None, Some(model)) => {
             // The results of pattern mining and graph clustering are tables, not metrics.
             let has_only_tables = result.metrics.as_ref().is_some_and(|metrics| metrics.is_empty())

@@ -3,7 +3,7 @@
 //! Workers store the parts of the files. The driver then commits a checkpoint by creating the next numbered file, which
 //! lists them. A job and its retries share these files, as long as their script, seed and data are the same.
 
-use sheaf_data_features::script::folder::{FolderChanges, StoredFolder};
+use sheaf_data_features::script::folder::{FolderChanges, StoredCheckpoint, StoredFolder};
 use sheaf_data_features::script::messages::ScriptPlan;
 use sheaf_data_storage::documents::{DocumentStore, join};
 use sheaf_data_storage::json_store::JsonStore;
@@ -32,7 +32,7 @@ impl ScriptCheckpoints {
         let count = store.list_numbers(COMMITS_DIR, "").await?.last().copied().unwrap_or(0);
         let mut checkpoints = Self { store, count, folder: StoredFolder::default() };
         if let Some(file) = checkpoints.name_latest_file() {
-            checkpoints.folder = checkpoints.store.read(&file).await?.ok_or_else(describe_conflict)?;
+            checkpoints.folder = checkpoints.store.read::<StoredCheckpoint>(&file).await?.ok_or_else(describe_conflict)?.folder;
         }
         Ok(checkpoints)
     }
@@ -50,11 +50,12 @@ impl ScriptCheckpoints {
         folder.check_names()?;
 
         let file = name_file(self.count + 1);
-        if !self.store.create(&file, &folder).await? && self.store.read::<StoredFolder>(&file).await?.as_ref() != Some(&folder) {
+        let record = StoredCheckpoint { folder };
+        if !self.store.create(&file, &record).await? && self.store.read(&file).await?.as_ref() != Some(&record) {
             return Err(describe_conflict());
         }
         self.count += 1;
-        let previous = std::mem::replace(&mut self.folder, folder);
+        let previous = std::mem::replace(&mut self.folder, record.folder);
 
         let kept = self.folder.list_parts();
         let mut unused = previous.list_parts();

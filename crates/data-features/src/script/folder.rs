@@ -25,6 +25,13 @@ pub struct StoredFile {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredFolder(pub BTreeMap<String, StoredFile>);
 
+/// The record of a committed checkpoint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredCheckpoint {
+    /// The files.
+    pub folder: StoredFolder,
+}
+
 /// The changes to one node's copy of a folder.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct FolderChanges {
