@@ -23,7 +23,7 @@ SECTIONS = {
     "Jobs": ["Job", "Run", "Plan", "_results.AttributeDict", "_results.SavedPage"],
     "Models": ["model", "models", "Model", "_model.EmbeddedModel", "import_model", "compare", "Comparison"],
     "Queries and profiles": ["sql", "profile", "Profile"],
-    "Training scripts": ["dataset", "Dataset", "commit_checkpoint"],
+    "Training scripts": ["dataset", "commit_checkpoint"],
     "Clusters": ["cluster", "set_default_cluster", "Cluster", "_cluster.Session", "program"],
     "PySpark": ["spark.session", "spark.ml.publish"],
     "MLflow": ["mlflow.log", "mlflow.LoggedRun"],

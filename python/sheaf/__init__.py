@@ -30,7 +30,7 @@ from ._program import (
     program,
 )
 from ._questions import Profile, profile, sql
-from ._script import Dataset, commit_checkpoint, dataset
+from ._script import commit_checkpoint, dataset
 
 try:
     __version__ = metadata.version("sheaf-ml")
@@ -43,7 +43,6 @@ __all__ = [
     "CheckFailedError",
     "Cluster",
     "Comparison",
-    "Dataset",
     "Denied",
     "InvalidJob",
     "Job",

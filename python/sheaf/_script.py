@@ -57,19 +57,45 @@ def commit_checkpoint() -> None:
     _call_agent("commit", os.environ.get("RANK"))
 
 
-class Dataset:
-    """The rows of a table, as one process of a training script reads them. `sheaf.dataset` creates it."""
+class dataset:
+    """The rows of a table for a training script, as an iterable that `DataLoader` and the `Trainer` accept.
+
+    The global order depends only on the rows, the seed and the epoch. Of n processes, each gets every n-th row.
+
+    Parameters
+    ----------
+    table
+        One of the job's `script.tables`. The default is the prepared rows.
+    batch_size
+        The number of rows in each batch of this process. A batch is a dictionary of columns. By default, the items are
+        single rows.
+    columns
+        The columns to return. The default is all.
+    transform
+        A function that converts each batch or row, such as a tokenizer.
+    shuffle
+        Whether each epoch has its own order. Otherwise, all have the same one, which is not that of the files.
+    seed
+        The seed of the order. The default is the job's.
+    drop_last
+        Whether to leave out the rows that do not fill a batch in every process. Otherwise, up to n - 1 rows are
+        repeated, so that all processes take the same number of steps.
+    shard
+        Whether to divide the rows among the processes, which is the default. Pass `False` for the `Trainer` and
+        Accelerate, which do that themselves.
+    """
 
     def __init__(
         self,
-        table: str | None,
-        batch_size: int | None,
-        columns: Sequence[str] | None,
-        transform: Callable[[dict[str, Any]], Any] | None,
-        shuffle: bool,
-        seed: int | None,
-        drop_last: bool,
-        shard: bool | None,
+        table: str | None = None,
+        *,
+        batch_size: int | None = None,
+        columns: Sequence[str] | None = None,
+        transform: Callable[[dict[str, Any]], Any] | None = None,
+        shuffle: bool = True,
+        seed: int | None = None,
+        drop_last: bool = False,
+        shard: bool | None = None,
     ) -> None:
         if batch_size is not None and batch_size < 1:
             raise ValueError(f"batch_size must be at least 1, not {batch_size}")
@@ -163,9 +189,9 @@ class Dataset:
 
 
 def _register_with_torch() -> None:
-    """Makes a DataLoader treat a `Dataset` as an iterable, without importing PyTorch into a script that has not."""
+    """Makes a DataLoader treat a `dataset` as an iterable, without importing PyTorch into a script that has not."""
     if data := sys.modules.get("torch.utils.data"):
-        data.IterableDataset.register(Dataset)
+        data.IterableDataset.register(dataset)
 
 
 def _shuffle(count: int, *keys: int) -> np.ndarray[Any, Any]:
@@ -173,9 +199,10 @@ def _shuffle(count: int, *keys: int) -> np.ndarray[Any, Any]:
     import numpy as np
 
     def mix(values: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
-        values = (values ^ (values >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
-        values = (values ^ (values >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
-        values ^= values >> np.uint64(31)
+        """Scrambles a temporary array in place."""
+        for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB), (31, 1)):
+            values ^= values >> np.uint64(shift)
+            values *= np.uint64(factor)
         return values
 
     increment = np.uint64(0x9E3779B97F4A7C15)
@@ -269,43 +296,3 @@ def _convert_to_array(column: pa.Array) -> Any:
         if (lengths == lengths[0]).all() and isinstance(items := _convert_to_array(column.flatten()), np.ndarray):
             return items.reshape(len(column), lengths[0], *items.shape[1:])
     return _convert_to_values(column)
-
-
-def dataset(
-    table: str | None = None,
-    *,
-    batch_size: int | None = None,
-    columns: Sequence[str] | None = None,
-    transform: Callable[[dict[str, Any]], Any] | None = None,
-    shuffle: bool = True,
-    seed: int | None = None,
-    drop_last: bool = False,
-    shard: bool | None = None,
-) -> Dataset:
-    """Returns the rows of a table for a training script, as an iterable that `DataLoader` and the `Trainer` accept.
-
-    The global order depends only on the rows, the seed and the epoch. Of n processes, each gets every n-th row.
-
-    Parameters
-    ----------
-    table
-        One of the job's `script.tables`. The default is the prepared rows.
-    batch_size
-        The number of rows in each batch of this process. A batch is a dictionary of columns. By default, the items are
-        single rows.
-    columns
-        The columns to return. The default is all.
-    transform
-        A function that converts each batch or row, such as a tokenizer.
-    shuffle
-        Whether each epoch has its own order. Otherwise, all have the same one, which is not that of the files.
-    seed
-        The seed of the order. The default is the job's.
-    drop_last
-        Whether to leave out the rows that do not fill a batch in every process. Otherwise, up to n - 1 rows are
-        repeated, so that all processes take the same number of steps.
-    shard
-        Whether to divide the rows among the processes, which is the default. Pass `False` for the `Trainer` and
-        Accelerate, which do that themselves.
-    """
-    return Dataset(table, batch_size, columns, transform, shuffle, seed, drop_last, shard)

@@ -48,14 +48,18 @@ class ScriptCase(FaultCase):
         self.assertIn(done.returncode, code if isinstance(code, tuple) else (code,), done.stderr)
         return done
 
-    def export(self, model, run=None):
+    def export(self, model, cluster=None):
         """Returns the folder of a model."""
         self.exports += 1
-        (run or self.sheaf)(f"models export {model} --format folder --out export-{self.exports}")
+        line = f"models export {model} --format folder --out export-{self.exports}"
+        if cluster:
+            cluster.run(f"{line} --remote")
+        else:
+            self.sheaf(line)
         return self.directory / f"export-{self.exports}"
 
-    def read_output(self, model, run=None):
-        folder = self.export(model, run)
+    def read_output(self, model, cluster=None):
+        folder = self.export(model, cluster)
         files = (path for path in folder.rglob("*") if path.is_file())
         return {str(path.relative_to(folder)): json.loads(path.read_text()) for path in files}
 

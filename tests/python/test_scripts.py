@@ -109,7 +109,7 @@ class Rows(ScriptCase):
         self.assertEqual(list_orders(3, 7, 100).tolist(), np.hstack([single, single[:, :1]]).tolist())
         self.assertLess((list_orders(1, 32, 10_000, seed=1) == single).mean(), 0.01)
 
-    def test_a_late_start_and_a_share_read_only_their_blocks(self):
+    def test_a_late_start_and_a_share_read_only_their_blocks_in_full_tier(self):
         count = 4000
         rows = pa.table({"id": np.arange(count), "padding": [bytes(100_000)] * count})
         pq.write_table(rows, self.directory / "rows.parquet", row_group_size=100)
@@ -208,7 +208,7 @@ class Faults(ScriptCase):
         self.assertEqual(re.findall(r"\[rank \d\] first step (\d+) with (\d+)", log)[-2:], [("5", "4")] * 2, log)
         expected = self.read_output(json.loads(self.sheaf("run tuned.yaml --threads 2 -o json").stdout)["job"])
         self.assertEqual(expected["total-1"][1], ["step-07", "step-08"])
-        self.assertEqual(self.read_output(job, cluster.run), expected)
+        self.assertEqual(self.read_output(job, cluster), expected)
 
     def test_a_gang_continues_from_its_checkpoint_after_a_lost_worker(self):
         cluster = self.start_cluster()

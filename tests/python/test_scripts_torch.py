@@ -66,8 +66,8 @@ class Torch(ScriptCase):
             job = self.inject_fault(cluster, self.write_job(DDP, self.sections, processes=2), "killed_worker")
             cluster.finish(job)
             self.assertIn("from checkpoint 1", cluster.run(f"jobs logs {job}").stdout)
-            folder = self.export(job, cluster.run)
-            found = self.read_output(job, cluster.run)
+            folder = self.export(job, cluster)
+            found = self.read_output(job, cluster)
         ids = [row for rank in (0, 1) for batch in found[f"batches-{rank}"] for row in batch["id"]]
         self.assertEqual(sorted(ids), list(range(200)))
 
