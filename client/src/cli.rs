@@ -48,7 +48,7 @@ pub use models::{
 };
 use pki::PkiCommand;
 pub use predict::PredictArgs;
-pub use production::{AlertArgs, CleanArgs, MonitorArgs, RetentionArgs, ScratchArgs, ServeArgs, StoreCommand};
+pub use production::{AlertArgs, CleanArgs, MonitorArgs, ResultsArgs, RetentionArgs, ScratchArgs, ServeArgs, StoreCommand};
 pub use python::PythonArgs;
 pub use query::{
     CsvArgs, DataCommand, DataSchemaArgs, HeadArgs, PreviewArgs, PreviewStage, PreviewStageArgs, ProfileArgs, RowFormat, SqlArgs,

@@ -347,6 +347,7 @@ impl WorkerSession<'_> {
         let heartbeats =
             send_heartbeats(self.reports.clone(), self.resources.cache.clone(), self.resources.metrics.clone(), interval);
         self.heartbeat = Some(AbortOnDropHandle::new(tokio::spawn(heartbeats.boxed())));
+        self.resources.python.share_rate_limits(self.client.clone());
         let output = Arc::clone(&self.resources.python).forward_output(self.reports.clone());
         self.python_output = Some(AbortOnDropHandle::new(tokio::spawn(output.boxed())));
         let executor =

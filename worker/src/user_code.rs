@@ -25,7 +25,7 @@ use tracing::{debug, warn};
 pub(crate) use self::row_keys::RowKeyReader;
 pub(crate) use self::stage_hosts::{AlgorithmCalls, StageCalls};
 use crate::cache::ShardCache;
-use crate::control_client::wrap_report;
+use crate::control_client::{CoordinatorClient, create_turn_source, wrap_report};
 use crate::error::retryable;
 use crate::options::WorkerOptions;
 
@@ -118,6 +118,11 @@ impl WorkerPython {
         // A cluster that is restored from a backup runs ended jobs again.
         jobs.ended.clear();
         jobs.calling.iter().for_each(|job| self.host.cancel_job(job));
+    }
+
+    /// Makes the rate limits of functions those of the cluster whose coordinator `client` calls.
+    pub(crate) fn share_rate_limits(&self, client: CoordinatorClient) {
+        self.host.set_turn_source(create_turn_source(client));
     }
 
     /// Ends all subprocesses.

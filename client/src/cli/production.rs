@@ -157,9 +157,29 @@ pub enum StoreCommand {
              --keep-jobs 30d --keep-versions 10 --dry-run"
     )]
     Clean(CleanArgs),
+    /// Lists or removes the results that Python functions with `keep_results` have kept
+    #[command(after_help = "Examples:\n  sheaf store results\n  sheaf store results --remove llm:ask")]
+    Results(Box<ResultsArgs>),
     /// Prints a new directory in a running cluster's store, to which a job may write temporary output
     #[command(hide = true)]
     Scratch(Box<ScratchArgs>),
+}
+
+/// Arguments of `sheaf store results`.
+#[derive(Debug, Args)]
+pub struct ResultsArgs {
+    /// Removes the results with this ID, or those of all versions of the function MODULE:NAME
+    #[arg(long, value_name = "ID|FUNCTION")]
+    pub remove: Option<String>,
+    /// Store location.
+    #[command(flatten)]
+    pub store: StoreArgs,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub output: OutputFormat,
+    /// Selects this machine or a running cluster.
+    #[command(flatten)]
+    pub command_target: TargetArgs,
 }
 
 /// Arguments of `sheaf store scratch`.

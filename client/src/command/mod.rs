@@ -26,6 +26,7 @@ mod inspection_context;
 mod job_outcome;
 mod jobs;
 mod json_aliases;
+mod kept_results;
 mod members;
 mod model_folder;
 mod model_tables;
@@ -191,6 +192,7 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Monitor(args) => block_on(monitor::monitor(*args)),
         CliCommand::Triggers(command) => block_on(triggers::triggers(command)),
         CliCommand::Store(StoreCommand::Clean(args)) => block_on(clean::clean(args)),
+        CliCommand::Store(StoreCommand::Results(args)) => block_on(kept_results::run(*args)),
         CliCommand::Store(StoreCommand::Scratch(args)) => block_on(scratch::scratch(*args)),
         CliCommand::Demo(args) => block_on(demo::demo(args)),
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
-use sheaf_cluster_requests::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, UPLOADS_DIR, check_id};
+use sheaf_cluster_requests::transfer::{DOWNLOADS_DIR, LAST_USED_FILE, QUERY_BATCHES_DIR, UPLOADS_DIR, check_id};
 use sheaf_cluster_requests::trigger::JobTemplate;
 use sheaf_data_formats::database::scope::EXTRACTS_DIR;
 use sheaf_data_storage::gc_roots::{
@@ -440,7 +440,7 @@ impl GarbageCollector<'_> {
 
     /// Removes the uploads and extracts that no retained job or model reads, and the downloads that no client has fetched.
     async fn sweep_transfers(&mut self) -> Result<(), ExecutionError> {
-        for parent in [UPLOADS_DIR, DOWNLOADS_DIR, EXTRACTS_DIR] {
+        for parent in [UPLOADS_DIR, DOWNLOADS_DIR, EXTRACTS_DIR, QUERY_BATCHES_DIR] {
             for (id, mut files) in group_by_directory(self.store.list(parent).await?) {
                 let is_needed = match parent {
                     UPLOADS_DIR => self.reachable.contains(&id),

@@ -48,7 +48,7 @@ pub fn select_pool(
     Ok(chosen)
 }
 
-/// Returns the directory of the stored batches of Python tables. All attempts of a job share it.
+/// Returns the directory of the stored batches of Python functions. All attempts of a job share it.
 pub(super) fn locate_results(driver: &JobDriver) -> String {
     let first_job = driver.first_job.as_ref().unwrap_or(&driver.job.0);
     sheaf_data_storage::documents::join(&driver.context.store_root, &format!("jobs/{first_job}/results"))

@@ -236,8 +236,13 @@ impl LeaderServices {
         let data = DataServiceImpl { context: context.clone(), workers: Arc::clone(&schema_pool), upload_slots };
         // Workers must report the same self-test hash to join, which ensures bit-for-bit identical results.
         let kernel_hash = sheaf_learn_core::kernels::self_test();
-        let workers =
-            WorkerServiceImpl { context: context.clone(), kernel_hash, assembler: PartialAssembler::default(), schema_pool };
+        let workers = WorkerServiceImpl {
+            context: context.clone(),
+            kernel_hash,
+            assembler: PartialAssembler::default(),
+            schema_pool,
+            rate_limiter: Default::default(),
+        };
         let workers = WorkerServiceServer::new(workers)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);

@@ -10,6 +10,7 @@ use sheaf_cluster_requests::inspection_task::InspectionTask;
 use sheaf_cluster_requests::job_request::JobRequest;
 use sheaf_cluster_requests::transfer::{self, TableUpload};
 use sheaf_data_storage::documents::join;
+use sheaf_data_storage::kept_results;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_proto::v1;
@@ -19,7 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::schema_pool::SchemaPool;
 use super::transfers::{UploadSlots, check_received_size, piece_range, receive_first, receive_next};
 use crate::access::Caller;
-use crate::access::NamespaceRole::{Analyst, Editor};
+use crate::access::NamespaceRole::{Analyst, Editor, Viewer};
 use crate::context::CoordinatorContext;
 use crate::jobs::submit::validation_errors_to_proto;
 use crate::jobs::validate::{ValidatedJobPlan, ValidationSources, plan_job, user_code};
@@ -199,6 +200,32 @@ impl DataService for DataServiceImpl {
         serve_in_namespace(&self.context, &caller, &request.namespace, Editor, |context| async move {
             transfer::delete_download(context.registry.json_store(), &request.id).await.map_err(request_status)?;
             Ok(v1::DeleteDownloadResponse {})
+        })
+        .await
+    }
+
+    async fn list_kept_results(
+        &self,
+        request: Request<v1::ListKeptResultsRequest>,
+    ) -> Result<Response<v1::ListKeptResultsResponse>, Status> {
+        let caller = Caller::from_request(&request)?;
+        let namespace = tenancy::resolve_namespace(&request.get_ref().namespace);
+        serve_in_namespace(&self.context, &caller, namespace, Viewer, |context| async move {
+            let results = kept_results::list_results(context.registry.json_store(), namespace).await.map_err(request_status)?;
+            Ok(v1::ListKeptResultsResponse { results: to_json(&results)? })
+        })
+        .await
+    }
+
+    async fn remove_kept_results(
+        &self,
+        request: Request<v1::RemoveKeptResultsRequest>,
+    ) -> Result<Response<v1::RemoveKeptResultsResponse>, Status> {
+        let (caller, request) = (Caller::from_request(&request)?, request.get_ref());
+        let namespace = tenancy::resolve_namespace(&request.namespace);
+        serve_in_namespace(&self.context, &caller, namespace, Editor, |context| async move {
+            let removed = kept_results::remove_results(context.registry.json_store(), namespace, &request.name).await;
+            Ok(v1::RemoveKeptResultsResponse { removed: to_json(&removed.map_err(request_status)?)? })
         })
         .await
     }

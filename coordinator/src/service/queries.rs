@@ -20,6 +20,7 @@ use sheaf_proto::v1::query_service_server::QueryService;
 use sheaf_proto::v1::run_query_response::Part;
 use sheaf_proto::{MAX_MESSAGE_BYTES, v1};
 use sheaf_sql_distributed::{DistributedQueryRunner, ExplainMode};
+use sheaf_sql_operators::python::reads_whole_python_table;
 use sheaf_sql_spec::SqlQuery;
 use sheaf_sql_spec::sql_models::SqlModels;
 use sheaf_sql_syntax::model_calls::ModelCallScope;
@@ -319,12 +320,16 @@ async fn execute_query(
         let claim = context.claim_share(&query.namespace, /* priority */ 0);
         let mut runner = context.queries.with_progress_tracker(&registration.progress).with_claim(claim);
         let guard = enable_python(context, &mut runner, &query.namespace, &registration.id, &query.code).await;
-        let _python_calls = guard.map_err(to_query_error)?;
+        let python_calls = guard.map_err(to_query_error)?;
         expand_model_calls(&context.registry, &mut query.request).await?;
-        match query.explain {
+        let result = match query.explain {
             true => runner.explain(query.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default())),
             false => send_rows_and_progress(&runner, query, responses).await.map(|end| (None, end)),
+        };
+        if let Some(calls) = python_calls {
+            calls.finish(context).await;
         }
+        result
     };
     let result = tokio::select! {
         result = run => result,
@@ -434,7 +439,8 @@ async fn send_rows_and_progress(
     }
 }
 
-/// Fails if a Python table that the query reads exceeds its `max_error_fraction`.
+/// Fails if a Python table that the query reads exceeds its `max_error_fraction`. A query for only the first rows of
+/// its tables is not checked, because that would compute all the others.
 async fn enforce_error_limits(
     runner: &dyn QueryRunner,
     request: &QueryRequest,
@@ -442,7 +448,7 @@ async fn enforce_error_limits(
 ) -> Result<(), DataError> {
     let queries = list_error_limit_queries(request)?;
     // Plan first, so that no code runs for an invalid query, or for one that needs only the schema.
-    if queries.is_empty() || !runner.explain(request.clone()).await?.contains("PythonTableExec") {
+    if queries.is_empty() || !reads_whole_python_table(&runner.explain(request.clone()).await?) {
         return Ok(());
     }
     for query in queries {

@@ -1,13 +1,18 @@
 //! Pools and Python user code in ad-hoc queries, under the same permission and placement rules as in jobs.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
+use sheaf_cluster_requests::transfer::QUERY_BATCHES_DIR;
 use sheaf_cluster_scheduler::id::JobId;
 use sheaf_cluster_scheduler::{WorkerCapabilities, WorkerRequirement};
+use sheaf_data_storage::json_store::join;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::Job;
 use sheaf_model_spec::user_code::UserCodeScope;
+use sheaf_numeric::canonical_json::hash_bytes;
 use sheaf_sql_distributed::DistributedQueryRunner;
+use sheaf_table_spec::python::PythonCall;
 
 use crate::context::CoordinatorContext;
 use crate::event_loop::{LoopHandle, LoopInput};
@@ -19,6 +24,19 @@ use crate::jobs::validate::user_code::check_job_code;
 pub(super) struct PythonCallGuard {
     events: LoopHandle,
     query: JobId,
+    /// The directory of the stored batches, if a function has any.
+    batches: Option<String>,
+}
+
+impl PythonCallGuard {
+    /// Removes the stored batches. Those of a cancelled query are left to garbage collection.
+    pub(super) async fn finish(mut self, context: &CoordinatorContext) {
+        let Some(directory) = self.batches.take() else { return };
+        drop(self);
+        if let Err(error) = context.registry.json_store().stores.delete_directory(&directory).await {
+            tracing::debug!(%error, directory, "the stored batches of a query remain until the store is cleaned");
+        }
+    }
 }
 
 impl Drop for PythonCallGuard {
@@ -56,16 +74,21 @@ pub(super) async fn enable_python(
     }
     check_job_code(context, code).await?;
     check_workers(context, &requirement).await?;
+    // Coordinators that share a store may give their queries the same ID.
+    let unique_id = hash_bytes(format!("{query_id} {:?}", SystemTime::now()).as_bytes());
+    let stores_batches = code.functions.values().any(PythonCall::stores_results)
+        || code.all_tables().flat_map(|table| &table.python).any(|table| table.stores_batches());
+    let batches = stores_batches.then(|| join(&context.store_root, &format!("{QUERY_BATCHES_DIR}/{unique_id}")));
     let mut execution = context.execution.clone();
     execution.user_code.scope = Arc::new(UserCodeScope {
         namespace: namespace.to_owned(),
         store: context.store_root.clone(),
         job: Some(query_id.to_owned()),
-        job_directory: None,
+        job_directory: batches.clone(),
         timeout_seconds: code.python_timeout_seconds(),
     });
     *runner = runner.with_execution_context(execution).with_requirement(requirement);
-    Ok(Some(PythonCallGuard { events: context.events.clone(), query: JobId(query_id.to_owned()) }))
+    Ok(Some(PythonCallGuard { events: context.events.clone(), query: JobId(query_id.to_owned()), batches }))
 }
 
 /// Fails if the cluster has workers, but none that may run the query. A job would wait, but a query is interactive.

@@ -9,8 +9,8 @@
 //! starting at offset `from`.
 
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sheaf_cluster_runtime::auth::{ConnectionOrigin, LogDecision, LogRateLimiter};
@@ -23,6 +23,7 @@ use sheaf_cluster_scheduler::id::{Step, WorkerId};
 use sheaf_cluster_scheduler::{SchedulerEvent, WorkerCapabilities};
 use sheaf_data_storage::documents::slice_clamped;
 use sheaf_errors::{DiagnosticCode, ErrorCode, ExecutionError, ExecutionErrorKind};
+use sheaf_model_spec::rate_limiter::RateLimiter;
 use sheaf_proto::convert::{DecodedBlock, DecodedStage, DecodedToken, MissingFieldError};
 use sheaf_proto::v1;
 use sheaf_proto::v1::join_cluster_request::Report;
@@ -58,6 +59,8 @@ pub struct WorkerServiceImpl {
     pub assembler: PartialAssembler,
     /// The workers that accept schema inference tasks.
     pub schema_pool: Arc<SchemaPool>,
+    /// The turns of the Python functions that have a rate limit.
+    pub rate_limiter: Mutex<RateLimiter>,
 }
 
 impl WorkerServiceImpl {
@@ -241,6 +244,15 @@ impl WorkerService for WorkerServiceImpl {
         let keys = self.context.execution.stores.find_vended_keys(&request.get_ref().location).await;
         let keys = serde_json::to_vec(&keys.map_err(|error| Status::unavailable(error.to_string()))?);
         Ok(Response::new(v1::FetchVendedKeysResponse { keys: keys.map_err(|error| Status::internal(error.to_string()))? }))
+    }
+
+    async fn reserve_call(&self, request: Request<v1::ReserveCallRequest>) -> Result<Response<v1::ReserveCallResponse>, Status> {
+        static CLOCK_START: LazyLock<Instant> = LazyLock::new(Instant::now);
+        self.context.check_accepting()?;
+        let v1::ReserveCallRequest { function, interval_ns } = request.into_inner();
+        let mut limiter = self.rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = limiter.reserve(&function, Duration::from_nanos(interval_ns), CLOCK_START.elapsed());
+        Ok(Response::new(v1::ReserveCallResponse { is_granted: turn.is_granted, wait_ns: turn.wait.as_nanos() as u64 }))
     }
 
     type FollowQueriesStream = Pin<Box<dyn Stream<Item = Result<v1::FollowQueriesResponse, Status>> + Send>>;

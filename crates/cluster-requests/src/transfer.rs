@@ -36,6 +36,8 @@ const MAX_PATH_BYTES: usize = 800;
 pub const UPLOADS_DIR: &str = "uploads";
 /// The directory of downloads, relative to the store.
 pub const DOWNLOADS_DIR: &str = "downloads";
+/// The directory of the store with the results of Python functions that running ad-hoc queries have stored.
+pub const QUERY_BATCHES_DIR: &str = "query-batches";
 /// The file that records when a transfer was last used.
 pub const LAST_USED_FILE: &str = "last-used";
 

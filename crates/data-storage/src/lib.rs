@@ -13,6 +13,7 @@ pub mod fence;
 pub mod gc_roots;
 pub mod http_client;
 pub mod json_store;
+pub mod kept_results;
 pub mod pin;
 pub mod process_identity;
 pub mod read_transform;

@@ -4,5 +4,6 @@
 pub mod matrix_side;
 pub mod parameter;
 pub mod parameter_reader;
+pub mod rate_limiter;
 pub mod task;
 pub mod user_code;

@@ -21,13 +21,15 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::warn;
 
 use crate::command::{build_command, inherit_installer_variables};
+use crate::kept::KeptResults;
 use crate::local_files::{LocalFiles, describe_file_error};
 use crate::lock;
-use crate::memo::memoize;
+use crate::memo::StoredCall;
 use crate::options::PythonOptions;
 use crate::output::OutputSink;
 use crate::pool::ProcessPool;
 use crate::process::{CallFailure, ProcessCall, PythonProcess};
+use crate::services::{CallServices, TurnSource, create_local_turns};
 use crate::store::BlockingStores;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -49,6 +51,8 @@ pub struct PythonHost {
     files: Mutex<Option<Arc<LocalFiles>>>,
     sink: Mutex<OutputSink>,
     resident_bytes: Arc<AtomicU64>,
+    turns: Mutex<TurnSource>,
+    kept: KeptResults,
 }
 
 /// The settings of a new subprocess that are not part of a call.
@@ -78,6 +82,8 @@ impl PythonHost {
             files: Mutex::default(),
             sink: Mutex::new(sink),
             resident_bytes: Arc::default(),
+            turns: Mutex::new(create_local_turns()),
+            kept: KeptResults::default(),
         })
     }
 
@@ -85,6 +91,11 @@ impl PythonHost {
     pub fn set_output_sink(&self, sink: impl Fn(Option<&str>, &str) + Send + Sync + 'static) {
         let sink: OutputSink = Arc::new(sink);
         *lock(&self.sink) = sink;
+    }
+
+    /// Sets the rate limiter of the cluster. By default, a limit applies only to the calls of this process.
+    pub fn set_turn_source(&self, turns: TurnSource) {
+        *lock(&self.turns) = turns;
     }
 
     /// Returns the private memory of all subprocesses, as measured at the end of their last calls.
@@ -95,6 +106,7 @@ impl PythonHost {
     /// Stops the current calls of a job, without waiting for them. Later calls run, because the job may be resumed.
     pub fn cancel_job(&self, job: &str) {
         self.pool.cancel_job(job);
+        self.kept.close_job(job);
     }
 
     /// Ends all subprocesses and removes their files. Later calls fail.
@@ -203,9 +215,20 @@ impl UserCodeHost for PythonHost {
             return self.call(scope, UserCodeRequest { environment: &environment, ..request });
         }
         self.check_allowed(&scope.namespace, &request)?;
-        let respond = || match &scope.job_directory {
-            Some(directory) if request.is_memoized => memoize(&self.stores, directory, &request, || self.run(scope, request)),
-            _ => self.run(scope, request),
+        let directory = scope.job_directory.as_ref().filter(|_| request.is_memoized);
+        let stored = directory.map(|directory| StoredCall::new(&self.stores, directory, &request)).transpose()?;
+        let services = CallServices {
+            stores: &self.stores,
+            scope,
+            label: request.label,
+            turns: Arc::clone(&lock(&self.turns)),
+            kept: &self.kept,
+            stored: stored.as_ref(),
+        };
+        let request = UserCodeRequest { callback: request.callback.or(Some(&services)), ..request };
+        let respond = || match &stored {
+            Some(stored) => stored.memoize(|| self.run(scope, request)),
+            None => self.run(scope, request),
         };
         // A thread of a runtime hands its tasks to another thread first.
         let is_in_runtime = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);

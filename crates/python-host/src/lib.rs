@@ -7,12 +7,14 @@ pub mod bundle;
 mod command;
 mod frame;
 mod host;
+mod kept;
 mod local_files;
 mod memo;
 mod options;
 mod output;
 mod pool;
 mod process;
+mod services;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -21,6 +23,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use host::PythonHost;
 pub use options::PythonOptions;
+pub use services::TurnSource;
 
 /// Locks a mutex even if it is poisoned, so that subprocesses are still stopped after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -1,38 +1,82 @@
 //! Memoization of replies in a job's directory. The first stored reply wins, so all workers see the same one.
+//!
+//! A call that computes one row at a time also saves *parts* as it goes, from which a later attempt continues.
 
-use sheaf_data_storage::checksum;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use sheaf_data_storage::json_store::JsonStore;
 use sheaf_errors::UserCodeError;
 use sheaf_model_spec::user_code::{UserCodeReply, UserCodeRequest};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::frame::{read_frame, write_frame};
-use crate::store::BlockingStores;
+use crate::store::{BlockingStores, describe_corruption};
 
-/// Returns the stored reply to a request, or computes and stores it.
-pub(crate) fn memoize(
-    stores: &BlockingStores,
-    job_directory: &str,
-    request: &UserCodeRequest<'_>,
-    compute: impl FnOnce() -> Result<UserCodeReply, UserCodeError>,
-) -> Result<UserCodeReply, UserCodeError> {
-    let files = JsonStore { stores: stores.registry.clone(), base: job_directory.to_owned() };
-    let name = format!("python/{:032x}", hash_request(request).map_err(describe_encoding_error)?);
-    let corrupt = || UserCodeError::Unavailable(format!("{} is missing or corrupt; check the store", files.location(&name)));
-    let read = || -> Result<Option<UserCodeReply>, UserCodeError> {
-        let (reader, key) = (files.clone(), name.clone());
-        let Some(sealed) = stores.wait_for(async move { reader.read_bytes(&key).await })? else { return Ok(None) };
-        checksum::unseal(&name, &sealed).and_then(|content| decode(&content)).map(Some).ok_or_else(corrupt)
-    };
-    if let Some(reply) = read()? {
-        return Ok(reply);
+/// The files of one request.
+pub(crate) struct StoredCall<'a> {
+    stores: &'a BlockingStores,
+    files: JsonStore,
+    name: String,
+    /// The number of parts that are known to exist.
+    parts: AtomicUsize,
+}
+
+impl<'a> StoredCall<'a> {
+    pub(crate) fn new(
+        stores: &'a BlockingStores,
+        job_directory: &str,
+        request: &UserCodeRequest<'_>,
+    ) -> Result<Self, UserCodeError> {
+        let hash =
+            hash_request(request).map_err(|error| UserCodeError::Failed(format!("cannot encode a Python call: {error}")))?;
+        let files = JsonStore { stores: stores.registry.clone(), base: job_directory.to_owned() };
+        Ok(Self { stores, files, name: format!("python/{hash:032x}"), parts: AtomicUsize::new(0) })
     }
-    let (reply, mut content) = (compute()?, Vec::new());
-    let payloads: Vec<&[u8]> = reply.payloads.iter().map(Vec::as_slice).collect();
-    write_frame(&mut content, reply.result.get().as_bytes(), &payloads).map_err(describe_encoding_error)?;
-    let (writer, key, sealed) = (files.clone(), name.clone(), checksum::seal(&name, content));
-    let is_first = stores.wait_for(async move { writer.create_bytes(&key, sealed).await })?;
-    if is_first { Ok(reply) } else { read()?.ok_or_else(corrupt) }
+
+    /// Returns the stored reply, or computes and stores it.
+    pub(crate) fn memoize(
+        &self,
+        compute: impl FnOnce() -> Result<UserCodeReply, UserCodeError>,
+    ) -> Result<UserCodeReply, UserCodeError> {
+        if let Some(reply) = self.read_reply()? {
+            return Ok(reply);
+        }
+        let reply = compute()?;
+        let payloads: Vec<&[u8]> = reply.payloads.iter().map(Vec::as_slice).collect();
+        match self.stores.create_frame(&self.files, &self.name, reply.result.get().as_bytes(), &payloads)? {
+            true => Ok(reply),
+            false => self.read_reply()?.ok_or_else(|| describe_corruption(&self.files, &self.name)),
+        }
+    }
+
+    fn read_reply(&self) -> Result<Option<UserCodeReply>, UserCodeError> {
+        let Some(frame) = self.stores.read_frame(&self.files, &self.name)? else { return Ok(None) };
+        let result = serde_json::from_slice(&frame.json).map_err(|_| describe_corruption(&self.files, &self.name))?;
+        Ok(Some(UserCodeReply { result, payloads: frame.payloads }))
+    }
+
+    /// Returns the parts that earlier attempts have saved. Their numbers have no gaps, so no listing is needed.
+    pub(crate) fn read_parts(&self) -> Result<Vec<Vec<u8>>, UserCodeError> {
+        let mut parts = Vec::new();
+        while let Some(frame) = self.stores.read_frame(&self.files, &self.name_part(parts.len()))? {
+            parts.push(frame.payloads.concat());
+        }
+        self.parts.store(parts.len(), Ordering::Relaxed);
+        Ok(parts)
+    }
+
+    /// Saves a part under the first free number.
+    pub(crate) fn save_part(&self, part: &[u8]) -> Result<(), UserCodeError> {
+        loop {
+            let name = self.name_part(self.parts.fetch_add(1, Ordering::Relaxed));
+            if self.stores.create_frame(&self.files, &name, b"null", &[part])? {
+                return Ok(());
+            }
+        }
+    }
+
+    fn name_part(&self, number: usize) -> String {
+        format!("{}.{number}", self.name)
+    }
 }
 
 fn hash_request(request: &UserCodeRequest<'_>) -> serde_json::Result<u128> {
@@ -44,13 +88,4 @@ fn hash_request(request: &UserCodeRequest<'_>) -> serde_json::Result<u128> {
         hasher.update(payload);
     }
     Ok(hasher.digest128())
-}
-
-fn decode(content: &[u8]) -> Option<UserCodeReply> {
-    let (json, payloads) = read_frame(content).ok()?;
-    Some(UserCodeReply { result: serde_json::from_slice(&json).ok()?, payloads })
-}
-
-fn describe_encoding_error(error: impl std::fmt::Display) -> UserCodeError {
-    UserCodeError::Failed(format!("failed to encode a Python call: {error}"))
 }

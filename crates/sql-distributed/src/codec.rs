@@ -24,7 +24,7 @@ use sheaf_sql_core::blocking::run_blocking;
 use sheaf_sql_functions::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
 use sheaf_sql_operators::expressions::model_source::ModelLoader;
 use sheaf_sql_operators::expressions::models::ModelFunc;
-use sheaf_sql_operators::python::{GroupKeyExec, PythonFunc, PythonTableExec, PythonTableSpec};
+use sheaf_sql_operators::python::{GroupKeyExec, PythonBatchExec, PythonBatchSpec, PythonFunc, PythonTableExec, PythonTableSpec};
 use sheaf_sql_operators::recursion::{RecursionExec, RecursionSpec};
 use sheaf_sql_operators::rules::SequentialUnionExec;
 use sheaf_sql_operators::scan::read_files::{ReadFilesExec, ReadFilesSpec};
@@ -83,6 +83,8 @@ enum EncodedOperator {
     GroupKey(Vec<String>, u32),
     /// A [`TopRowsExec`].
     TopRows(TopRowsSpec),
+    /// A [`PythonBatchExec`].
+    PythonBatch(PythonBatchSpec),
     /// A [`PythonTableExec`].
     PythonTable(Box<PythonTableSpec>),
     /// A [`RowPositionExec`] with the index of its column.
@@ -214,6 +216,7 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
             EncodedOperator::GroupKey(by, buckets) => Arc::new(GroupKeyExec::new(input, by, buckets)),
             EncodedOperator::TopRows(spec) => Arc::new(TopRowsExec::try_new(input, spec)?),
+            EncodedOperator::PythonBatch(spec) => Arc::new(PythonBatchExec::new(input, spec)),
             EncodedOperator::PythonTable(spec) => Arc::new(PythonTableExec::try_new(input, *spec, self.host.clone())?),
             EncodedOperator::ReadFiles(spec) => Arc::new(ReadFilesExec::try_new(input, spec)?),
             EncodedOperator::RowPosition(column) => Arc::new(RowPositionExec::new(input, column)),
@@ -248,6 +251,8 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::GroupKey(keys.by().to_vec(), keys.buckets())
         } else if let Some(top_rows) = node.downcast_ref::<TopRowsExec>() {
             EncodedOperator::TopRows(top_rows.spec().clone())
+        } else if let Some(batches) = node.downcast_ref::<PythonBatchExec>() {
+            EncodedOperator::PythonBatch(batches.spec())
         } else if let Some(table) = node.downcast_ref::<PythonTableExec>() {
             EncodedOperator::PythonTable(Box::new(table.spec().clone()))
         } else if let Some(files) = node.downcast_ref::<ReadFilesExec>() {

@@ -18,6 +18,7 @@ mod column_layout;
 pub(crate) mod csv_source;
 mod edited_footers;
 mod file_list;
+pub(crate) mod file_ranges;
 mod line_ranges;
 mod plan_path;
 pub mod read_files;
@@ -70,6 +71,7 @@ use sheaf_table_spec::spark_source::SparkReader;
 use sheaf_table_spec::{CsvOptions, TableFormat};
 
 use self::column_layout::ColumnLayoutProvider;
+use self::file_ranges::{FileParts, RANGE_BYTES};
 use self::row_group_pruning::RowGroupPruner;
 use self::row_positions::RowPositionExec;
 use self::statistics::ScanProperties;
@@ -106,6 +108,7 @@ pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> 
         properties: statistics::scan_properties(&table.stats, &table.columns, table.partitions.columns.len())?,
         partitions: table.partitions.clone(),
         first_splits: Vec::new(),
+        file_parts: count_file_parts(table),
         footers: if let TableFileStats::Parquet(footers) = &table.stats { Some(Arc::clone(footers)) } else { None },
         spark_reader: table.source.spark_reader().cloned().map(Box::new),
     };
@@ -122,6 +125,19 @@ pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> 
         })
         .collect();
     Ok(Arc::new(provider))
+}
+
+/// Returns the largest number of parts into which each file can be divided.
+fn count_file_parts(table: &OpenTable) -> Vec<u64> {
+    match &table.stats {
+        TableFileStats::Parquet(footers) => {
+            let mut row_groups = vec![0; table.files.len()];
+            footers.units.iter().for_each(|unit| row_groups[unit.file as usize] += 1);
+            row_groups
+        }
+        TableFileStats::Text { splittable: false, .. } => vec![1; table.files.len()],
+        _ => table.files.iter().map(|file| if file.decoding.is_none() { u64::MAX } else { 1 }).collect(),
+    }
 }
 
 /// Returns the object metadata of a pinned file. Fails unless the file is in the store at `url`.
@@ -148,6 +164,8 @@ struct PinnedTableProvider {
     partitions: TablePartitions,
     /// The number of the first [split](row_position) of each file.
     first_splits: Vec<usize>,
+    /// The number of parts into which each file can be divided.
+    file_parts: Vec<u64>,
     /// The summary of all footers, if the files are Parquet files with the table's columns.
     footers: Option<Arc<FooterSummary>>,
 }
@@ -256,6 +274,7 @@ impl PinnedTableProvider {
         let mut table = self.clone();
         table.files = selected.iter().map(|index| self.files[*index].clone()).collect();
         table.first_splits = selected.iter().map(|index| self.first_splits[*index]).collect();
+        table.file_parts = selected.iter().map(|index| self.file_parts[*index]).collect();
         table.partitions.values = selected.iter().filter_map(|index| self.partitions.values.get(*index).cloned()).collect();
         table.properties.statistics = table.properties.statistics.to_inexact();
         Cow::Owned(table)
@@ -381,9 +400,10 @@ impl PinnedTableProvider {
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
         // Group the files in table order. DataFusion's own grouping would sort them by path, which begins with the
         // pinned version.
-        let file = |(i, meta): (usize, &ObjectMeta)| PartitionedFile {
-            partition_values: self.partitions.values.get(i).cloned().unwrap_or_default(),
-            ..PartitionedFile::new_from_meta(meta.clone())
+        let file = |(i, meta): (usize, &ObjectMeta)| {
+            let partition_values = self.partitions.values.get(i).cloned().unwrap_or_default();
+            let file = PartitionedFile { partition_values, ..PartitionedFile::new_from_meta(meta.clone()) };
+            if meta.size > RANGE_BYTES { file.with_extension(FileParts(self.file_parts[i])) } else { file }
         };
         let files = self.files.iter().enumerate().map(file);
         let position_column = self.find_row_position(&columns);

@@ -92,6 +92,8 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.DataService/CreateDownload", RoleInNamespace(Editor)),
     ("/sheaf.v1.DataService/ReadDownload", RoleInNamespace(Editor)),
     ("/sheaf.v1.DataService/DeleteDownload", RoleInNamespace(Editor)),
+    ("/sheaf.v1.DataService/ListKeptResults", RoleInNamespace(Viewer)),
+    ("/sheaf.v1.DataService/RemoveKeptResults", RoleInNamespace(Editor)),
     ("/sheaf.v1.MemberService/ListMembers", AnyRole),
     ("/sheaf.v1.MemberService/AddMember", ClusterAdmin),
     ("/sheaf.v1.MemberService/RemoveMember", ClusterAdmin),
@@ -123,6 +125,7 @@ const CASES: &[(&str, Requirement)] = &[
     ("/sheaf.v1.WorkerService/FetchMessage", NodeCertificate),
     ("/sheaf.v1.WorkerService/FetchChapters", NodeCertificate),
     ("/sheaf.v1.WorkerService/FetchVendedKeys", NodeCertificate),
+    ("/sheaf.v1.WorkerService/ReserveCall", NodeCertificate),
     ("/sheaf.v1.WorkerService/PushBlocks", NodeCertificate),
     ("/sheaf.v1.WorkerService/FollowQueries", NodeCertificate),
     ("/sheaf.v1.WorkerService/LeaveQueries", NodeCertificate),
@@ -337,6 +340,10 @@ impl RequestFixture {
             "ReadDownload" => {
                 let request = v1::ReadDownloadRequest { namespace, id, file: path, offset: 0 };
                 accept_error(client.read_download(request).await, "a.csv not found")
+            }
+            "ListKeptResults" => client.list_kept_results(v1::ListKeptResultsRequest { namespace }).await.map(drop),
+            "RemoveKeptResults" => {
+                client.remove_kept_results(v1::RemoveKeptResultsRequest { namespace, name: id }).await.map(drop)
             }
             "DeleteDownload" => client.delete_download(v1::DeleteDownloadRequest { namespace, id }).await.map(drop),
             _ => panic!("add a request for {method}"),

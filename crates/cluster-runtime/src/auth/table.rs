@@ -61,6 +61,8 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/sheaf.v1.DataService/CreateDownload", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.DataService/ReadDownload", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.DataService/DeleteDownload", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.DataService/ListKeptResults", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.DataService/RemoveKeptResults", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.MemberService/ListMembers", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.MemberService/AddMember", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.MemberService/RemoveMember", MethodAccess::Roles(&[Client])),
@@ -93,6 +95,7 @@ const TABLE: &[(&str, MethodAccess)] = &[
     // This method fetches broadcast variables. Its name is kept for wire compatibility.
     ("/sheaf.v1.WorkerService/FetchChapters", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FetchVendedKeys", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/ReserveCall", MethodAccess::Roles(&[Worker])),
     // This method sends a worker's partial results to the coordinator.
     ("/sheaf.v1.WorkerService/PushBlocks", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FollowQueries", MethodAccess::Roles(&[Worker])),
@@ -149,6 +152,8 @@ const TOKEN_TABLE: &[(&str, TokenAccess)] = &[
     ("/sheaf.v1.DataService/CreateDownload", TokenAccess::AnyRole),
     ("/sheaf.v1.DataService/ReadDownload", TokenAccess::AnyRole),
     ("/sheaf.v1.DataService/DeleteDownload", TokenAccess::AnyRole),
+    ("/sheaf.v1.DataService/ListKeptResults", TokenAccess::AnyRole),
+    ("/sheaf.v1.DataService/RemoveKeptResults", TokenAccess::AnyRole),
     ("/sheaf.v1.MemberService/ListMembers", TokenAccess::AnyRole),
     ("/sheaf.v1.MemberService/AddMember", TokenAccess::ClusterAdmin),
     ("/sheaf.v1.MemberService/RemoveMember", TokenAccess::ClusterAdmin),

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pyarrow as pa
 
-from .protocol import UserError
+from .call_limits import FAULTS
 
 _MAX_MESSAGE_CHARS = 1000
 
@@ -21,23 +21,27 @@ def isolate_failed_rows(
     """
     try:
         result = apply(start, end)
-    except (UserError, MemoryError, ImportError):
-        # These are faults of the code or of the machine, not of a row.
+    except FAULTS:
         raise
     except Exception as error:
         if end - start == 1:
-            return _describe_failure(rows.slice(start, 1), schema, error)
+            return describe_failure(rows.slice(start, 1), schema, error)
     else:
-        if result is None:
-            return schema.empty_table()
-        return pa.Table.from_arrays([*result.columns, pa.nulls(len(result), pa.string())], schema=schema)
+        return schema.empty_table() if result is None else mark_succeeded(result, schema)
     middle = (start + end) // 2
     return pa.concat_tables(
         isolate_failed_rows(apply, rows, schema, *half) for half in ((start, middle), (middle, end))
     )
 
 
-def _describe_failure(row: pa.Table, schema: pa.Schema, error: Exception) -> pa.Table:
+def mark_succeeded(result: pa.Table, schema: pa.Schema) -> pa.Table:
+    """Appends the column of messages to rows that have none."""
+    return pa.Table.from_arrays([*result.columns, pa.nulls(len(result), pa.string())], schema=schema)
+
+
+def describe_failure(row: pa.Table, schema: pa.Schema, error: Exception) -> pa.Table:
+    """Returns the result of a failed row."""
+
     def copy_input(field: pa.Field) -> pa.Array:
         kind = row.schema.field(field.name).type if field.name in row.column_names else pa.null()
         fits = kind == field.type or (pa.types.is_integer(kind) and pa.types.is_integer(field.type))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import inspect
 import itertools
@@ -17,7 +18,8 @@ import pyarrow as pa
 
 from .arrow_io import read_table, write_table
 from .batch_loop import BatchLoop, is_batch_loop
-from .coroutines import describe_input, map_concurrently, resolve
+from .call_limits import CallLimits
+from .coroutines import resolve
 from .failed_rows import isolate_failed_rows
 from .inputs import (
     TABLE_KINDS,
@@ -32,6 +34,8 @@ from .inputs import (
 from .probe import PROBE_ROWS, check_group_is_deterministic, check_nulls_are_isolated, check_rows_are_independent
 from .protocol import Reply, Request, UserError, error_context, load_object
 from .results import align_series, convert_columns, convert_rows, find_named_columns, is_column
+from .row_calls import RowFunction, call_for_rows, convert_records
+from .stored_rows import Positions, check_rows_are_aligned, reuse_kept_rows, take_rows
 
 _LARGE_VALUE_BYTES = 8 << 20
 _PANDAS_KINDS = frozenset({InputKind.SERIES, InputKind.FRAME})
@@ -118,6 +122,21 @@ class _UserFunction:
             self._row_kinds[columns] = kinds
         return self._row_kinds[columns]
 
+    def find_scalar_columns(self, names: list[str]) -> list[int] | None:
+        """Returns the column of each parameter if a table's function takes single values, which it names by column."""
+        required = [parameter for parameter in self._parameters if parameter.default is parameter.empty]
+        # The first parameter of another function may be the key of a group, which can have any annotation.
+        kinds = (find_input_kind(parameter, InputKind.TABLE) for parameter in reversed(required))
+        if not required or next(kinds) is not InputKind.SCALAR:
+            return None
+        if unknown := [parameter.name for parameter in required if parameter.name not in names]:
+            raise UserError(
+                f"a table function of single values takes columns by name, but `{unknown[0]}` is not one of {names}; "
+                "for a batch, annotate it as pd.DataFrame, pa.Table or dict"
+            )
+        _check_call(self._reference, self._signature, len(required), self._arguments)
+        return [names.index(parameter.name) for parameter in required]
+
     def find_group_kind(self) -> tuple[bool, InputKind]:
         """Returns whether a group function takes the key, and the form of its rows."""
         count = 2 if sum(parameter.default is parameter.empty for parameter in self._parameters) > 1 else 1
@@ -158,21 +177,50 @@ def _list_frameworks() -> list[str]:
     return [name for name in ("numpy", "torch", "tensorflow") if name in sys.modules]
 
 
-def _read_request(request: Request) -> tuple[_UserFunction, pa.Table, pa.Schema]:
+def _load_requested(request: Request) -> _UserFunction:
     weights = {"pretrained": str(request.bundles[0])} if request.bundles else {}
     arguments = json.dumps((request.arguments.get("arguments") or {}) | weights)
-    function = _load_function(request.arguments["call"], arguments, request.code)
-    return function, simplify_types(read_table(request.payloads[0])), read_table(request.payloads[1]).schema
+    return _load_function(request.arguments["call"], arguments, request.code)
+
+
+def _respond(request: Request, compute: Callable[[Request, pa.Schema, pa.Table, Positions], pa.Table]) -> Reply:
+    """Computes the rows that have no kept result. If there are none, the function is not even loaded."""
+    rows, schema = simplify_types(read_table(request.payloads[0])), read_table(request.payloads[1]).schema
+    result = reuse_kept_rows(request, rows, schema, functools.partial(compute, request, schema))
+    return Reply(payloads=[write_table(result)])
+
+
+def _without_saving(request: Request) -> Request:
+    """Returns the request for a probe, whose calls neither read nor save the parts of the batch."""
+    return dataclasses.replace(request, arguments=request.arguments | {"is_stored": False})
+
+
+def _check_concurrency(request: Request, awaits_rows: bool) -> None:
+    if request.arguments.get("concurrency") and not awaits_rows:
+        raise UserError(
+            "`concurrency` is the number of rows that are awaited at a time; define the function with `async def`, "
+            "and annotate its parameters with types such as str or float"
+        )
 
 
 def map_rows(request: Request) -> Reply:
     """Computes one output row for each input row."""
-    function, rows, schema = _read_request(request)
+    return _respond(request, _compute_rows)
+
+
+def _compute_rows(request: Request, schema: pa.Schema, batch: pa.Table, positions: Positions) -> pa.Table:
+    function = _load_requested(request)
     function.start_loop()
-    if not len(rows):
-        return Reply(payloads=[write_table(schema.empty_table())])
-    apply = functools.partial(_apply_to_rows, function, schema)
-    result = apply(rows)
+    if not positions:
+        return schema.empty_table()
+    result = _apply_to_rows(request, function, schema, batch, positions)
+    if request.arguments.get("is_nondeterministic"):
+        return result
+
+    def apply(rows: pa.Table) -> pa.Table:
+        return _apply_to_rows(_without_saving(request), function, schema, rows, range(len(rows)))
+
+    rows = take_rows(batch, positions)
     if _DTYPE_KINDS.intersection(function.find_row_kinds(rows.num_columns)):
         nullable = tuple(index for index, column in enumerate(rows.columns) if needs_nullable_dtype(column))
         if (
@@ -186,40 +234,86 @@ def map_rows(request: Request) -> Reply:
     if function.probed_rows[is_exact] < PROBE_ROWS and len(rows) >= 2 * function.probed_rows[is_exact]:
         check_rows_are_independent(apply, rows, result, is_exact)
         function.probed_rows[is_exact] = len(rows)
-    return Reply(payloads=[write_table(result)])
+    return result
 
 
-def _apply_to_rows(function: _UserFunction, schema: pa.Schema, rows: pa.Table) -> pa.Table:
-    kinds = function.find_row_kinds(rows.num_columns)
-    if not kinds:
-        result = [resolve(function.call()) for _ in range(len(rows))]
-    elif kinds[0] in TABLE_KINDS:
-        result = function.call_with_columns([convert_table(rows, kinds[0])])
-    elif kinds[0] is InputKind.SCALAR and function.is_async:
-        result = map_concurrently(
-            function.call, list(zip(*(column.to_pylist() for column in rows.columns), strict=True))
-        )
-    elif kinds[0] is InputKind.SCALAR:
-        result = []
-        for values in zip(*(column.to_pylist() for column in rows.columns), strict=True):
-            try:
-                result.append(function.call(*values))
-            except Exception as error:
-                raise describe_input(values) from error
-    else:
-        result = function.call_with_columns(list(map(convert_column, rows.columns, kinds)))
-    return convert_rows(result, schema, len(rows), is_indexed=bool(_PANDAS_KINDS.intersection(kinds)))
+def _apply_to_rows(
+    request: Request, function: _UserFunction, schema: pa.Schema, batch: pa.Table, positions: Positions
+) -> pa.Table:
+    kinds = function.find_row_kinds(batch.num_columns)
+    takes_values = kinds[:1] == [InputKind.SCALAR]
+    _check_concurrency(request, takes_values and function.is_async)
+    if takes_values:
+
+        def convert(_: Any, values: list[Any]) -> pa.Table:
+            return convert_rows(values, schema, len(values), is_indexed=False)
+
+        row_function = RowFunction(function.call, function.is_async, list(range(batch.num_columns)), convert)
+        return call_for_rows(request, row_function, batch, positions, schema)
+
+    rows = take_rows(batch, positions)
+
+    def call() -> Any:
+        if kinds[0] in TABLE_KINDS:
+            return function.call_with_columns([convert_table(rows, kinds[0])])
+        return function.call_with_columns(list(map(convert_column, rows.columns, kinds)))
+
+    limits = CallLimits(request)
+    result = limits.wrap(call)() if kinds else [limits.wrap(lambda: resolve(function.call()))() for _ in positions]
+    return convert_rows(result, schema, len(positions), is_indexed=bool(_PANDAS_KINDS.intersection(kinds)))
 
 
 def map_groups(request: Request) -> Reply:
     """Calls a function for each range of rows, and concatenates the results."""
-    function, rows, schema = _read_request(request)
+    return _respond(request, _compute_table)
+
+
+def _compute_table(request: Request, schema: pa.Schema, batch: pa.Table, positions: Positions) -> pa.Table:
+    function = _load_requested(request)
+    declared = schema.remove(len(schema) - 1) if request.arguments.get("keeps_errors") else schema
+    columns = None if request.arguments["by"] else function.find_scalar_columns(batch.column_names)
+    _check_concurrency(request, columns is not None and function.is_async)
+    if columns is not None:
+        convert = functools.partial(convert_records, declared, batch.column_names)
+        row_function = RowFunction(function.call, function.is_async, columns, convert)
+
+        def apply() -> pa.Table:
+            _seed_generators(repr(_abbreviate(batch.slice(positions[0], 1))))
+            return call_for_rows(request, row_function, batch, positions, schema)
+
+        return _apply_checked(request, function, apply)
+
+    if request.arguments.get("kept") is None:
+        return _apply_to_groups(request, function, (schema, declared), batch, request.arguments["offsets"])
+    rows = take_rows(batch, positions)
+    result = _apply_to_groups(request, function, (schema, declared), rows, [0, len(rows)])
+    check_rows_are_aligned(rows, result)
+    return result
+
+
+def _apply_checked(request: Request, function: _UserFunction, apply: Callable[[], pa.Table | None]) -> pa.Table | None:
+    """Returns the result of a group or a batch. A process repeats its first call, unless the first answer counts."""
+    frameworks, table = _list_frameworks(), apply()
+    if function.is_group_probed or table is None or request.arguments.get("is_nondeterministic"):
+        return table
+    # A library that the first call has imported was not seeded for it.
+    table = apply() if _list_frameworks() != frameworks else table
+    if not request.arguments.get("is_stored"):
+        check_group_is_deterministic(table, apply())
+    function.is_group_probed = True
+    return table
+
+
+def _apply_to_groups(
+    request: Request, function: _UserFunction, schemas: tuple[pa.Schema, pa.Schema], rows: pa.Table, offsets: list[int]
+) -> pa.Table:
+    """`schemas` are that of the result, and that which the function returns."""
+    schema, declared = schemas
     by, (takes_key, kind) = request.arguments["by"], function.find_group_kind()
     # Slicing one frame is faster than converting each group, but a group's dtypes must not depend on its neighbors.
     is_sliced = kind is InputKind.FRAME and not any(map(needs_nullable_dtype, rows.columns))
     frame = convert_table(rows, kind) if is_sliced else None
-    keeps_errors = request.arguments.get("keeps_errors")
-    declared = schema.remove(len(schema) - 1) if keeps_errors else schema
+    limits = CallLimits(request)
 
     def compute(start: int, end: int, scalars: dict[str, pa.Scalar]) -> pa.Table | None:
         if frame is None:
@@ -244,31 +338,25 @@ def map_groups(request: Request) -> Reply:
         return pa.concat_tables(tables) if tables else None
 
     def apply(start: int, end: int, scalars: dict[str, pa.Scalar]) -> pa.Table | None:
-        if keeps_errors:
-            return isolate_failed_rows(functools.partial(compute, scalars=scalars), rows, schema, start, end)
-        return compute(start, end, scalars)
+        call = limits.wrap(functools.partial(compute, scalars=scalars))
+        if request.arguments.get("keeps_errors"):
+            return isolate_failed_rows(call, rows, schema, start, end)
+        return call(start, end)
 
     if not by:
         # A model that cannot be loaded is not the fault of a row.
         function.start_loop()
     results = [schema.empty_table()]
-    for start, end in itertools.pairwise(request.arguments["offsets"]):
+    for start, end in itertools.pairwise(offsets):
         if start == end:
             continue
         scalars = {name: rows[name][start] for name in by}
         described = ", ".join(f"{name}={scalar.as_py()!r:.200}" for name, scalar in scalars.items())
         with error_context(f"in the group {described}" if by else f"in a batch of {end - start} rows"):
-            frameworks, table = _list_frameworks(), apply(start, end, scalars)
-            if not function.is_group_probed and table is not None:
-                # A library that the first call has imported was not seeded for it.
-                table = apply(start, end, scalars) if _list_frameworks() != frameworks else table
-                # Of a stored batch, the first answer counts, whatever a second one would be.
-                if not request.arguments.get("is_stored"):
-                    check_group_is_deterministic(table, apply(start, end, scalars))
-                function.is_group_probed = True
+            table = _apply_checked(request, function, functools.partial(apply, start, end, scalars))
             if table is not None:
                 results.append(table)
-    return Reply(payloads=[write_table(pa.concat_tables(results))])
+    return pa.concat_tables(results)
 
 
 def _abbreviate(row: pa.Table) -> list[dict[str, Any]]:

@@ -30,7 +30,8 @@ def check_rows_are_independent(
     if difference := _find_difference(first, apply(rows.slice(0, count)), 0.0):
         raise UserError(
             f"the function is not deterministic: {difference} for the same input; "
-            "derive random numbers from the row's values, and do not use the clock or keep state between calls"
+            "derive random numbers from the row's values, and do not use the clock or keep state between calls. "
+            "A SQL function that samples its answers needs `deterministic: false`"
         )
     before = pa.concat_tables([result.slice(0, count), result.slice(start)])
     after = pa.concat_tables([first, apply(rows.slice(start))])
@@ -73,7 +74,8 @@ def check_group_is_deterministic(first: pa.Table | None, second: pa.Table | None
     if difference := difference or (first and _find_difference(first, second, 0.0)):
         raise UserError(
             f"the function is not deterministic: {difference} for the same rows; draw random numbers from the default "
-            "generator of `random`, NumPy or PyTorch, or seed your own from the key, and keep no state between calls"
+            "generator of `random`, NumPy or PyTorch, or seed your own from the key, and keep no state between calls. "
+            "A table without `by` that samples its answers needs `deterministic: false`"
         )
 
 

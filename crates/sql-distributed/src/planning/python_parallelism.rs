@@ -1,15 +1,15 @@
 //! Parallelism for Python code, whose cost does not follow the size of its input.
 //!
 //! A list of paths or prompts is often one row group, which one task reads. A small input of a scalar function is
-//! therefore shuffled first. A Python table always shuffles its input.
+//! therefore shuffled first. Tables, and functions whose results are stored, plan their own batches.
 
 use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::physical_expr::PhysicalExprRef;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::filter::FilterExec;
@@ -19,7 +19,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
 use sheaf_sql_core::plan_rewriting::with_inputs;
 use sheaf_sql_core::traversal::TreeTraversal;
-use sheaf_sql_operators::python::{GroupKeyExec, PythonFunc};
+use sheaf_sql_operators::python::{GroupKeyExec, PythonBatchExec, list_python_calls};
 use sheaf_sql_operators::scan::read_files::ReadFilesExec;
 use sheaf_table_spec::python::DEFAULT_BUCKETS;
 
@@ -36,6 +36,8 @@ pub(crate) fn count_python_tasks(plan: &PlanRef) -> Result<usize> {
     plan.apply(|node| {
         if let Some(keys) = node.downcast_ref::<GroupKeyExec>() {
             tasks = keys.buckets().max(tasks);
+        } else if let Some(batches) = node.downcast_ref::<PythonBatchExec>() {
+            tasks = batches.spec().buckets.max(tasks);
         } else if calls_python(node)? {
             tasks = DEFAULT_BUCKETS.max(tasks);
         }
@@ -89,13 +91,5 @@ fn spread(node: PlanRef, partitions: usize) -> Result<Transformed<PlanRef>> {
 }
 
 fn calls_python(node: &PlanRef) -> Result<bool> {
-    let is_call = |part: &PhysicalExprRef| {
-        Ok(part.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.fun().inner().is::<PythonFunc>()))
-    };
-    let mut is_found = false;
-    node.apply_expressions(&mut |expression| {
-        is_found |= expression.exists(is_call)?;
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok(is_found)
+    Ok(!list_python_calls(node)?.is_empty())
 }

@@ -1,26 +1,22 @@
 //! Grouping of sorted rows into the calls of a Python table.
 //!
-//! The rows of a group and their order depend only on the data. Without `by`, a *group* is a batch: a run of a bucket's
-//! rows in hash order. Which groups share a call depends on the cluster, but the function sees one group at a time.
+//! The rows of a group and their order depend only on the data. Which groups share a call depends on the cluster, but the
+//! function sees one group at a time.
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt64Array};
+use arrow::array::{Array, ArrayRef, RecordBatch, UInt64Array};
 use arrow::compute::{SortOptions, concat_batches, take_record_batch};
-use arrow::datatypes::{DataType, UInt32Type};
 use arrow::row::{RowConverter, SortField};
 use arrow::util::display::array_value_to_string;
 use datafusion::common::{DataFusionError, Result};
-use sheaf_data_formats::columns::batches::BATCH_ROWS;
-use sheaf_data_formats::columns::rowid;
 use sheaf_errors::UserCodeError;
 
 use super::PythonTableSpec;
 use super::errors::to_query_error;
-use super::group_key::KEY_COLUMNS;
+use super::group_key::{KEY_COLUMNS, decode_hashes};
+use super::row_size::{RowsSize, measure_rows};
 
-/// The size in bytes at which a batch or a call is full, unless it reaches its number of rows first.
-const BATCH_BYTES: usize = 8 << 20;
 /// The largest number of groups in a call. They share its time limit.
 const MAX_CALL_GROUPS: usize = 64;
 
@@ -31,70 +27,46 @@ pub(super) struct GroupedRows {
     pub(super) offsets: Vec<usize>,
 }
 
-#[derive(Clone, Copy, Default)]
-struct BufferedSize {
-    rows: usize,
-    bytes: usize,
-}
-
-impl BufferedSize {
-    fn is_full(self, max_rows: usize) -> bool {
-        self.rows >= max_rows || self.bytes >= BATCH_BYTES
-    }
-}
-
 /// Buffers rows until they fill a call.
 pub(super) struct GroupBuffer {
     spec: Arc<PythonTableSpec>,
     max_group_bytes: usize,
     batches: Vec<RecordBatch>,
     group_starts: Vec<usize>,
-    /// The hash of the last group, or the bucket of the last batch.
+    /// The hash of the last group.
     group_id: Option<u128>,
-    group_size: BufferedSize,
-    call_size: BufferedSize,
+    group_size: RowsSize,
+    call_size: RowsSize,
 }
 
 impl GroupBuffer {
     pub(super) fn new(spec: Arc<PythonTableSpec>, max_group_bytes: usize) -> Self {
-        let (group_size, call_size) = (BufferedSize::default(), BufferedSize::default());
+        let (group_size, call_size) = (RowsSize::default(), RowsSize::default());
         Self { spec, max_group_bytes, batches: Vec::new(), group_starts: Vec::new(), group_id: None, group_size, call_size }
     }
 
     /// Adds rows with their bucket and hash, and returns the calls that they complete.
     pub(super) fn push(&mut self, keyed: &RecordBatch) -> Result<Vec<GroupedRows>> {
-        let (width, has_keys) = (keyed.num_columns() - KEY_COLUMNS, !self.spec.table.by.is_empty());
+        let width = keyed.num_columns() - KEY_COLUMNS;
         let rows = keyed.project(&(0..width).collect::<Vec<_>>())?;
-        let ids: Vec<u128> = match has_keys {
-            true => {
-                let hashes = rowid::from_array(keyed.column(width + 1)).map_err(|e| DataFusionError::External(Box::new(e)))?;
-                hashes.into_iter().map(u128::swap_bytes).collect()
-            }
-            false => keyed.column(width).as_primitive::<UInt32Type>().values().iter().copied().map(u128::from).collect(),
-        };
-        let batch_rows = self.spec.table.function.batch_size.map_or(BATCH_ROWS, |rows| rows as usize);
-        let max_groups = if self.spec.table.stores_batches() { 1 } else { MAX_CALL_GROUPS };
+        let ids = decode_hashes(keyed.column(width + 1))?;
         let (mut calls, mut start) = (Vec::new(), 0);
         for (row, (id, bytes)) in ids.into_iter().zip(measure_rows(&rows)).enumerate() {
-            if self.group_id != Some(id) || (!has_keys && self.group_size.is_full(batch_rows)) {
+            if self.group_id != Some(id) {
                 if self.group_id > Some(id) {
                     return Err(DataFusionError::Internal("the input of a Python table is not sorted by group".to_owned()));
                 }
-                if self.call_size.is_full(BATCH_ROWS) || self.group_starts.len() >= max_groups {
+                if self.call_size.reaches(RowsSize::FULL_CALL) || self.group_starts.len() >= MAX_CALL_GROUPS {
                     self.batches.push(rows.slice(start, row - start));
                     start = row;
                     calls.extend(self.flush()?);
                 }
                 self.group_starts.push(self.call_size.rows);
-                (self.group_id, self.group_size) = (Some(id), BufferedSize::default());
+                (self.group_id, self.group_size) = (Some(id), RowsSize::default());
             }
-            for size in [&mut self.group_size, &mut self.call_size] {
-                size.rows += 1;
-                size.bytes += bytes;
-            }
-            if has_keys {
-                self.check_group_size(&rows, row)?;
-            }
+            self.group_size.add_row(bytes);
+            self.call_size.add_row(bytes);
+            self.check_group_size(&rows, row)?;
         }
         self.batches.push(rows.slice(start, rows.num_rows() - start));
         Ok(calls)
@@ -109,7 +81,7 @@ impl GroupBuffer {
         self.batches.clear();
         let mut offsets = std::mem::take(&mut self.group_starts);
         offsets.push(rows.num_rows());
-        let rows = if self.spec.table.by.is_empty() { rows } else { take_record_batch(&rows, &self.sort(&rows, &offsets)?)? };
+        let rows = take_record_batch(&rows, &self.sort(&rows, &offsets)?)?;
         Ok(Some(GroupedRows { rows, offsets }))
     }
 
@@ -159,23 +131,6 @@ impl GroupBuffer {
         }
         Ok(UInt64Array::from_iter_values(positions.into_iter().map(|row| row as u64)))
     }
-}
-
-/// Returns the approximate size of each row in bytes. It depends only on the row's values.
-fn measure_rows(rows: &RecordBatch) -> Vec<usize> {
-    let mut sizes = vec![8 * rows.num_columns(); rows.num_rows()];
-    for column in rows.columns() {
-        let (offsets, item_bytes) = match column.data_type() {
-            DataType::Utf8 => (column.as_string::<i32>().offsets(), 1_usize),
-            DataType::Binary => (column.as_binary::<i32>().offsets(), 1),
-            DataType::List(_) => (column.as_list::<i32>().offsets(), 8),
-            _ => continue,
-        };
-        for (row, length) in offsets.lengths().enumerate().filter(|(row, _)| column.is_valid(*row)) {
-            sizes[row] += length * item_bytes;
-        }
-    }
-    sizes
 }
 
 fn find_column(rows: &RecordBatch, name: &str) -> Result<ArrayRef> {

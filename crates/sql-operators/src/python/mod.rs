@@ -4,9 +4,12 @@
 //! executes the plan supplies the subprocess.
 
 mod arrow_call;
+pub(crate) mod batch_exec;
 mod errors;
+mod function_call;
 mod group_buffer;
-mod group_key;
+pub(crate) mod group_key;
+pub(crate) mod row_size;
 mod scalar;
 mod table_exec;
 mod table_node;
@@ -20,11 +23,12 @@ use sheaf_model_spec::user_code::UserCodeRunner;
 use sheaf_table_spec::python::PythonCall;
 
 pub use arrow_call::{ArrowCall, call_arrow};
+pub use batch_exec::{PythonBatchExec, PythonBatchSpec};
 pub use errors::PythonQueryError;
 pub use group_key::GroupKeyExec;
 pub use scalar::{PythonFunc, PythonFuncSpec};
-pub use scalar::{is_python_call, keep_case_lazy};
-pub use table_exec::{PythonTableExec, PythonTableSpec};
+pub use scalar::{is_python_call, keep_case_lazy, list_python_calls};
+pub use table_exec::{PythonTableExec, PythonTableSpec, reads_whole_python_table};
 pub use table_node::is_python_table;
 pub use table_node::{apply_python_table, plan_python_table};
 

@@ -1,8 +1,9 @@
 //! Scalar Python UDFs.
 //!
-//! A function receives the batches of its operator, whose boundaries depend on the cluster. Its result for a row must
-//! therefore depend only on that row, which the runner probes. It is nevertheless declared volatile, because that stops
-//! DataFusion from folding it into a constant, using it for pruning, or copying it into a filter.
+//! A function receives the batches of its operator, whose boundaries depend on the cluster unless its results are
+//! stored. Its result for a row must therefore depend only on that row, which the runner probes. It
+//! is nevertheless declared volatile, because that stops DataFusion from folding it into a constant, using it for pruning,
+//! or copying it into a filter.
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
@@ -10,20 +11,23 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{Array, RecordBatch, new_empty_array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result, plan_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit};
+use datafusion::physical_expr::ScalarFunctionExpr;
+use datafusion::physical_plan::ExecutionPlan;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_data_formats::columns::batches::cast_strict;
-use sheaf_data_formats::types;
 use sheaf_errors::UserCodeError;
 use sheaf_model_spec::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
 use sheaf_sql_core::traversal::TreeTraversal;
 use sheaf_table_spec::python::PythonCall;
 
 use super::errors::to_query_error;
-use super::{ArrowCall, call_arrow, output_schema};
+use super::function_call::FunctionCall;
+use super::group_key::to_plain_type;
+use super::output_schema;
 
 /// The serialized form of a [`PythonFunc`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,26 +103,20 @@ impl ScalarUDFImpl for PythonFunc {
         for (index, value) in args.args.into_iter().enumerate() {
             let array = value.into_array(rows)?;
             // Only some sessions use string views, and the function must see the same types in all of them.
-            let data_type = types::source_type(array.data_type()).unwrap_or_else(|| array.data_type().clone());
-            columns.push((format!("argument_{}", index + 1), cast_strict(&array, &data_type)?));
+            columns.push((format!("argument_{}", index + 1), cast_strict(&array, &to_plain_type(array.data_type()))?));
         }
         let input = RecordBatch::try_from_iter(columns)?;
-        let arguments = json!({"call": function.call, "arguments": function.arguments, "exact": true});
-        let call = ArrowCall {
-            environment: &function.environment,
-            handler: "functions.map_rows",
-            label: &function.call,
-            arguments: &arguments,
-            bundles: function.files.as_slice(),
-            input: &input,
-            output: Arc::clone(&self.output),
-            is_memoized: false,
-        };
-        let batch_rows = function.batch_size.map_or(rows, |limit| limit.max(1) as usize);
+        let batch_rows = function.choose_batch_rows(None).unwrap_or(rows);
         let mut results = Vec::new();
         for start in (0..rows).step_by(batch_rows) {
-            let batch = input.slice(start, batch_rows.min(rows - start));
-            results.push(call_arrow(&self.runner, ArrowCall { input: &batch, ..call.clone() }).map_err(to_query_error)?);
+            let call = FunctionCall {
+                function,
+                handler: "functions.map_rows",
+                arguments: json!({"exact": true}),
+                output: &self.output,
+                is_stored: function.stores_results(),
+            };
+            results.push(call.run(&self.runner, &input.slice(start, batch_rows.min(rows - start)))?);
         }
         let result = concat_batches(&self.output, &results)?;
         if result.num_rows() != rows {
@@ -132,6 +130,19 @@ impl ScalarUDFImpl for PythonFunc {
 /// Returns whether the root of an expression is a call of a Python function.
 pub fn is_python_call(expr: &Expr) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if call.func.inner().is::<PythonFunc>())
+}
+
+/// Returns the Python functions that the expressions of an operator call.
+pub fn list_python_calls(node: &Arc<dyn ExecutionPlan>) -> Result<Vec<PythonFuncSpec>> {
+    let mut calls = Vec::new();
+    node.apply_expressions(&mut |expression| {
+        expression.apply(|part| {
+            let call = part.downcast_ref::<ScalarFunctionExpr>();
+            calls.extend(call.and_then(|call| call.fun().inner().downcast_ref::<PythonFunc>()).map(|call| call.spec.clone()));
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    Ok(calls)
 }
 
 /// Rewrites `CASE WHEN …` as `CASE true WHEN …` if it calls Python.

@@ -8,12 +8,10 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::memory_pool::MemoryLimit;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{
-    Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements, PhysicalExpr, PhysicalSortExpr,
-};
+use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements, PhysicalSortExpr};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, InputDistributionRequirements, PlanProperties};
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -22,23 +20,32 @@ use sheaf_sql_core::unary;
 use sheaf_sql_core::unary::unknown_partitioning;
 use sheaf_table_spec::python::PythonTable;
 
-use super::errors::to_query_error;
+use super::function_call::FunctionCall;
 use super::group_buffer::{GroupBuffer, GroupedRows};
-use super::group_key::KEY_COLUMNS;
-use super::{ArrowCall, call_arrow, output_schema};
+use super::group_key::{canonicalize, key_columns};
+use super::output_schema;
 
 /// The size limit of a group in bytes, which keeps Arrow's 32-bit offsets from overflowing.
 const MAX_GROUP_BYTES: usize = 1 << 30;
+const LIMITED_LABEL: &str = ", limited";
 
 /// The serialized form of a [`PythonTableExec`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PythonTableSpec {
     pub(super) name: String,
-    pub(super) table: PythonTable,
+    pub(crate) table: PythonTable,
     pub(super) scope: UserCodeScope,
+    /// Whether a limit takes the first rows, so that the others are never computed.
+    pub(super) is_limited: bool,
 }
 
-/// An operator that calls Python for each group of the rows of a [`GroupKeyExec`](super::GroupKeyExec).
+/// Returns whether the text of a physical plan has a Python table that is not directly below a small limit.
+pub fn reads_whole_python_table(plan: &str) -> bool {
+    plan.lines().any(|line| line.contains(PythonTableExec::static_name()) && !line.contains(LIMITED_LABEL))
+}
+
+/// An operator that calls Python for each group of the rows of a [`GroupKeyExec`](super::GroupKeyExec) or, without `by`,
+/// for each batch of a [`PythonBatchExec`](super::PythonBatchExec).
 #[derive(Debug)]
 pub struct PythonTableExec {
     input: Arc<dyn ExecutionPlan>,
@@ -68,38 +75,16 @@ impl PythonTableExec {
         Self::try_new(input, self.spec().clone(), self.host.clone())
     }
 
-    /// Returns the bucket column and the hash column of the input.
-    fn key_columns(&self) -> [Arc<dyn PhysicalExpr>; KEY_COLUMNS] {
-        let schema = self.input.schema();
-        let first = schema.fields().len() - KEY_COLUMNS;
-        [first, first + 1].map(|index| Arc::new(Column::new(schema.field(index).name(), index)) as Arc<dyn PhysicalExpr>)
-    }
-}
-
-impl DisplayAs for PythonTableExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PythonTableExec: {}, order=[{}]", self.spec.table.function.call, self.spec.table.order.join(", "))
-    }
-}
-
-impl ExecutionPlan for PythonTableExec {
-    unary!(benefits_from_partitioning: true);
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
+    pub(crate) fn below_limit(&self) -> Result<Self> {
+        Self::try_new(Arc::clone(&self.input), PythonTableSpec { is_limited: true, ..self.spec().clone() }, self.host.clone())
     }
 
-    fn input_distribution_requirements(&self) -> InputDistributionRequirements {
-        let [bucket, _] = self.key_columns();
-        InputDistributionRequirements::new(vec![Distribution::KeyPartitioned(vec![bucket])])
-    }
+    /// Returns the input of each call.
+    fn read_calls(&self, partition: usize, context: Arc<TaskContext>) -> Result<BoxStream<'static, Result<GroupedRows>>> {
+        if self.spec.table.by.is_empty() {
+            return Ok(self.input.execute(partition, context)?.map(|batch| to_single_group(&batch?)).boxed());
+        }
 
-    fn required_input_ordering(&self) -> Vec<Option<OrderingRequirements>> {
-        let [_, hash] = self.key_columns();
-        vec![LexOrdering::new([PhysicalSortExpr::new_default(hash)]).map(OrderingRequirements::from)]
-    }
-
-    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         // The sort below may hold the whole memory pool, so a group is limited instead of reserved. It is copied for
         // sorting and for sending.
         let max_group_bytes = match context.memory_pool().memory_limit() {
@@ -115,7 +100,43 @@ impl ExecutionPlan for PythonTableExec {
                 None => Ok(buffer.flush()?.into_iter().collect()),
             }
         });
-        let calls = calls.map_ok(|calls| stream::iter(calls).map(Ok::<GroupedRows, DataFusionError>)).try_flatten();
+        Ok(calls.map_ok(|calls| stream::iter(calls).map(Ok::<GroupedRows, DataFusionError>)).try_flatten().boxed())
+    }
+}
+
+impl DisplayAs for PythonTableExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let table = &self.spec.table;
+        let limited = if self.spec.is_limited { LIMITED_LABEL } else { "" };
+        write!(f, "PythonTableExec: {}{limited}, order=[{}]", table.function.call, table.order.join(", "))
+    }
+}
+
+impl ExecutionPlan for PythonTableExec {
+    unary!(benefits_from_partitioning: true);
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn input_distribution_requirements(&self) -> InputDistributionRequirements {
+        if self.spec.table.by.is_empty() {
+            return InputDistributionRequirements::new(vec![Distribution::UnspecifiedDistribution]);
+        }
+        let [bucket, _] = key_columns(&self.input.schema());
+        InputDistributionRequirements::new(vec![Distribution::KeyPartitioned(vec![bucket])])
+    }
+
+    fn required_input_ordering(&self) -> Vec<Option<OrderingRequirements>> {
+        if self.spec.table.by.is_empty() {
+            return vec![None];
+        }
+        let [_, hash] = key_columns(&self.input.schema());
+        vec![LexOrdering::new([PhysicalSortExpr::new_default(hash)]).map(OrderingRequirements::from)]
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let calls = self.read_calls(partition, context)?;
         let runner = UserCodeRunner { host: self.host.clone(), scope: Arc::new(self.spec.scope.clone()) };
         let (spec, output) = (Arc::clone(&self.spec), self.schema());
         let rows = calls.map(move |groups| call_function(&runner, &spec.table, &groups?, &output));
@@ -123,22 +144,15 @@ impl ExecutionPlan for PythonTableExec {
     }
 }
 
+fn to_single_group(batch: &RecordBatch) -> Result<GroupedRows> {
+    let names = batch.schema_ref().fields().iter().map(|field| field.name());
+    let columns = batch.columns().iter().map(canonicalize).collect::<Result<Vec<_>>>()?;
+    Ok(GroupedRows { rows: RecordBatch::try_from_iter(names.zip(columns))?, offsets: vec![0, batch.num_rows()] })
+}
+
 fn call_function(runner: &UserCodeRunner, table: &PythonTable, groups: &GroupedRows, output: &SchemaRef) -> Result<RecordBatch> {
-    let function = &table.function;
-    let arguments = json!({
-        "call": function.call, "arguments": function.arguments, "by": table.by, "offsets": groups.offsets,
-        "keeps_errors": table.max_error_fraction.is_some(),
-        "is_stored": table.stores_batches() && runner.scope.job_directory.is_some(),
-    });
-    let call = ArrowCall {
-        environment: &function.environment,
-        handler: "functions.map_groups",
-        label: &function.call,
-        arguments: &arguments,
-        bundles: function.files.as_slice(),
-        input: &groups.rows,
-        output: Arc::clone(output),
-        is_memoized: table.stores_batches(),
-    };
-    call_arrow(runner, call).map_err(to_query_error)
+    let arguments = json!({"by": table.by, "offsets": groups.offsets, "keeps_errors": table.max_error_fraction.is_some()});
+    let is_stored = table.stores_batches();
+    FunctionCall { function: &table.function, handler: "functions.map_groups", arguments, output, is_stored }
+        .run(runner, &groups.rows)
 }

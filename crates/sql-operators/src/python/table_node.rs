@@ -90,7 +90,7 @@ impl UserDefinedLogicalNodeCore for PythonTableNode {
     }
 }
 
-/// Plans the two operators of a Python table. The optimizer inserts the shuffle and the sort between them.
+/// Plans a Python table. The optimizer adds the shuffle and the sort of its groups, or its batches.
 pub fn plan_python_table(
     node: &dyn UserDefinedLogicalNode,
     physical_inputs: &[Arc<dyn ExecutionPlan>],
@@ -98,9 +98,12 @@ pub fn plan_python_table(
 ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let (Some(node), [input]) = (node.as_any().downcast_ref::<PythonTableNode>(), physical_inputs) else { return Ok(None) };
     let runner = find_user_code(session.config());
-    let buckets = node.table.buckets.unwrap_or(DEFAULT_BUCKETS);
-    let keyed = Arc::new(GroupKeyExec::new(Arc::clone(input), node.table.by.clone(), buckets));
-    let spec = PythonTableSpec { name: node.name.clone(), table: node.table.clone(), scope: runner.scope.as_ref().clone() };
-    let plan: Arc<dyn ExecutionPlan> = Arc::new(PythonTableExec::try_new(keyed, spec, runner.host)?);
+    let input = match node.table.by.is_empty() {
+        true => Arc::clone(input),
+        false => Arc::new(GroupKeyExec::new(Arc::clone(input), node.table.by.clone(), DEFAULT_BUCKETS)),
+    };
+    let scope = runner.scope.as_ref().clone();
+    let spec = PythonTableSpec { name: node.name.clone(), table: node.table.clone(), scope, is_limited: false };
+    let plan: Arc<dyn ExecutionPlan> = Arc::new(PythonTableExec::try_new(input, spec, runner.host)?);
     Ok(Some(plan))
 }

@@ -2,6 +2,7 @@
 
 mod filter_batches;
 mod operator_substitution;
+mod python_batches;
 mod sequential_union;
 mod unnest_input;
 
@@ -18,6 +19,7 @@ use crate::workarounds::lambda_variables::RenumberLambdaVariablesRule;
 use crate::workarounds::pushdown_guards::guard_pushdown;
 use crate::workarounds::reset_equivalence_properties::{ENSURE_REQUIREMENTS_RULE, with_property_resets};
 pub use operator_substitution::substitute_operators;
+use python_batches::{PlanBatchesRule, RevealBatchesRule};
 pub use sequential_union::SequentialUnionExec;
 use sequential_union::SequentialUnionRule;
 
@@ -47,9 +49,11 @@ pub fn rules() -> PhysicalRules {
     rules.insert(position_after_join_selection(&rules), Arc::new(SequentialUnionRule));
     rules.insert(position_after_join_selection(&rules), Arc::new(DeclareRequirementsRule));
     rules.insert(rules.iter().take_while(|rule| rule.name() != ENSURE_REQUIREMENTS_RULE).count(), Arc::new(TopRowsRule));
+    rules.insert(0, Arc::new(PlanBatchesRule));
     rules.insert(0, Arc::new(crate::scan::scan_order::FirstRowsRule));
     rules.insert(0, Arc::new(RenumberLambdaVariablesRule));
     rules.push(Arc::new(crate::scan::scalar_subqueries::ScalarPushdownRule));
+    rules.push(Arc::new(RevealBatchesRule));
     rules.into_iter().map(|rule| Arc::new(DeadlineRule(rule)) as _).collect()
 }
 

@@ -3,7 +3,6 @@
 //! The plan holds the list of files as in-memory batches, of which a task receives only its own partition.
 //! [`ReadFilesExec`] then fetches the contents, if the query uses them. Predicates on the other columns prune the list.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
@@ -117,8 +116,7 @@ impl FileListProvider {
             let path = listing.column(PATH_COLUMN).as_string::<i32>().value(row);
             return plan_err!("the file {path} is larger than 1 GiB; exclude it with a predicate on `size`");
         }
-        let batches: Vec<RecordBatch> =
-            split_batches(&sizes).into_iter().map(|rows| listing.slice(rows.start, rows.len())).collect();
+        let batches = split_batches(&listing, &sizes);
         let batches_per_partition = batches.len().div_ceil(state.config().target_partitions().max(1));
         let partitions: Vec<Vec<RecordBatch>> = batches.chunks(batches_per_partition).map(<[RecordBatch]>::to_vec).collect();
         let spec = ReadFilesSpec {
@@ -132,16 +130,21 @@ impl FileListProvider {
     }
 }
 
-/// Divides files with these sizes into one or more batches.
-fn split_batches(sizes: &[i64]) -> Vec<Range<usize>> {
+/// Divides a list of files whose contents are read into one or more batches.
+pub(super) fn split_listing(listing: &RecordBatch) -> Vec<RecordBatch> {
+    split_batches(listing, listing.column(SIZE_COLUMN).as_primitive::<Int64Type>().values())
+}
+
+/// Divides a list of files with these sizes into one or more batches.
+fn split_batches(listing: &RecordBatch, sizes: &[i64]) -> Vec<RecordBatch> {
     let (mut batches, mut start, mut bytes) = (Vec::new(), 0_usize, 0_i64);
     for (row, size) in sizes.iter().enumerate() {
         if bytes >= BATCH_BYTES || row - start >= BATCH_FILES {
-            batches.push(start..row);
+            batches.push(listing.slice(start, row - start));
             (start, bytes) = (row, 0);
         }
         bytes += size;
     }
-    batches.push(start..sizes.len());
+    batches.push(listing.slice(start, sizes.len() - start));
     batches
 }

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod calibration_and_threshold;
+mod call_settings;
 mod catalog;
 pub mod checks;
 pub mod columns;

@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 use serde_json::{Number, Value, json};
 use sheaf_model_spec::user_code::{ComputeDevice, PythonEnvironment};
 use sheaf_table_spec::duration::JobDuration;
-use sheaf_table_spec::python::{DEFAULT_BUCKETS, DEFAULT_MAX_GROUP_ROWS, MAX_BATCH_SIZE, PythonCall, PythonTable};
+use sheaf_table_spec::python::{
+    DEFAULT_BUCKETS, DEFAULT_FUNCTION_BUCKETS, DEFAULT_MAX_GROUP_ROWS, MAX_BATCH_SIZE, PythonCall, PythonTable,
+};
 use sheaf_table_spec::{SqlDialect, TableSpec, quote_identifier};
 
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::sections::call_settings::{self, MAX_BUCKETS, read_count};
 use crate::file::sections::sql_names::{read_type_name, validate_sql_name};
 use crate::file::substitution::is_url;
 use crate::file::yaml::{YamlNode, YamlScalar, YamlValue, shorten};
@@ -22,7 +25,6 @@ const RETURN_TYPES: &[&str] =
 /// The beginnings of the other return types. The rest is parsed when the query is planned.
 const RETURN_TYPE_PREFIXES: [&str; 5] = ["list(", "map(", "struct(", "decimal(", "timestamp_"];
 
-const MAX_BUCKETS: u32 = 1 << 16;
 /// The column that `max_error_fraction` adds to a table.
 const ERROR_COLUMN: &str = "error";
 
@@ -47,9 +49,23 @@ const SECTION: MapGrammar = MapGrammar {
 
 const FUNCTION: MapGrammar = MapGrammar {
     description: "a function",
-    keys: &["call", "returns", "arguments", "batch_size", "pretrained", "device", "pool"],
+    keys: &[
+        "call",
+        "returns",
+        "arguments",
+        "batch_size",
+        "pretrained",
+        "device",
+        "pool",
+        "buckets",
+        "concurrency",
+        "rate_limit",
+        "retries",
+        "deterministic",
+        "keep_results",
+    ],
     hidden: &[],
-    reserved: &["deterministic"],
+    reserved: &[],
     migration_hints: &[("returnType", "write `returns`"), ("kwargs", "write `arguments`")],
 };
 
@@ -70,9 +86,14 @@ const TABLE: MapGrammar = MapGrammar {
         "time",
         "device",
         "pool",
+        "concurrency",
+        "rate_limit",
+        "retries",
+        "deterministic",
+        "keep_results",
     ],
     hidden: &[],
-    reserved: &["deterministic"],
+    reserved: &[],
     migration_hints: &[
         ("group_by", "write `by`"),
         ("order_by", "write `order`"),
@@ -136,7 +157,10 @@ pub fn read_functions(reader: &mut JobFileReader<'_>, node: &YamlNode) -> BTreeM
         let returns = require_key(reader, &fields, "returns", "declare the type of the result, as in `returns: float64`")
             .and_then(|n| read_return_type(reader, n, &fields.path_of("returns")))
             .map(|type_name| vec![(entry.key.clone(), type_name)]);
-        functions.extend(read_call(reader, &fields, "call", returns).map(|function| (entry.key.clone(), function)));
+        let buckets = read_count(reader, &fields, "buckets", MAX_BUCKETS);
+        let Some(mut function) = read_call(reader, &fields, "call", returns) else { continue };
+        function.settings.buckets = buckets;
+        functions.insert(entry.key.clone(), function);
     }
     functions
 }
@@ -162,7 +186,7 @@ pub fn read_table(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &st
         }
     }
     table.time = fields.get("time").and_then(|n| reader.name(n, &fields.path_of("time")));
-    for key in ["batch_size", "buckets", "max_error_fraction"] {
+    for key in ["batch_size", "buckets", "max_error_fraction"].into_iter().chain(call_settings::KEYS) {
         if fields.get(key).is_some() && !by.is_empty() {
             reader
                 .error_at(&fields.path_of(key), format!("`{key}` applies to batches, not to groups"))
@@ -263,11 +287,8 @@ fn read_call(
     let device = read_device(reader, fields);
     let batch_size = read_count(reader, fields, "batch_size", MAX_BATCH_SIZE);
     let pretrained = fields.get(PRETRAINED_KEY).and_then(|n| reader.name(n, &fields.path_of(PRETRAINED_KEY)));
-    Some(PythonCall { device, call, arguments, returns: returns?, batch_size, pretrained, ..PythonCall::default() })
-}
-
-fn read_count(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str, max: u32) -> Option<u32> {
-    reader.integer(fields.get(key)?, &fields.path_of(key), 1, max.into()).map(|count| count as u32)
+    let settings = call_settings::read(reader, fields);
+    Some(PythonCall { device, call, arguments, returns: returns?, batch_size, pretrained, settings, ..PythonCall::default() })
 }
 
 fn require_key<'n>(reader: &mut JobFileReader<'_>, fields: &MapFields<'n>, key: &str, hint: &str) -> Option<&'n YamlNode> {
@@ -336,7 +357,8 @@ pub fn functions_schema() -> Value {
             "type": "object",
             "required": ["call", "returns"],
             "additionalProperties": false,
-            "properties": {
+            "properties": call_settings::extend_schema(json!({
+                "buckets": {"type": "integer", "minimum": 1, "maximum": MAX_BUCKETS, "default": DEFAULT_FUNCTION_BUCKETS},
                 "call": {"type": "string", "description": "Function or class, as module:name"},
                 "returns": return_type_schema(),
                 "batch_size": {"type": "integer", "minimum": 1, "maximum": MAX_BATCH_SIZE},
@@ -344,7 +366,7 @@ pub fn functions_schema() -> Value {
                 "pool": super::pool::schema(),
                 "device": {"enum": ["cpu", "cuda"], "description": "Replaces python.device for this function"},
                 "arguments": {"type": "object", "description": "Keyword arguments"}
-            }
+            }))
         }
     })
 }
@@ -355,7 +377,7 @@ pub fn table_schema() -> Value {
         "type": "object",
         "required": ["python", "from", "returns"],
         "additionalProperties": false,
-        "properties": {
+        "properties": call_settings::extend_schema(json!({
             "python": {"type": "string", "description": "Function or class, as module:name"},
             "from": {"type": "string", "description": "The earlier table whose rows the function receives"},
             "by": super::columns_schema(),
@@ -370,6 +392,6 @@ pub fn table_schema() -> Value {
             "max_error_fraction": {"type": "number", "minimum": 0, "maximum": 1},
             "max_group_rows": {"type": "integer", "minimum": 1, "default": DEFAULT_MAX_GROUP_ROWS},
             "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
-        }
+        }))
     })
 }
