@@ -30,6 +30,7 @@ from ._frames import (
     to_table,
     write_parquet,
 )
+from ._job_paths import list_params, resolve_paths
 from ._model import Model
 from ._program import CheckFailedError, SheafError, call, call_json
 from ._progress_bar import ProgressBar
@@ -69,7 +70,7 @@ class Job(VersionedPickle):
     """A job, loaded from a job file or defined by passing the sections of a job file as keyword arguments.
 
     A named pandas index becomes a column if the job mentions its name. Integer columns of the pandas type `category`
-    are added to `columns.categorical`.
+    are added to `columns.categorical`. Without a job file, relative paths start at the working directory.
 
     A function or a class can be passed wherever a job file has `module:name`, as in `functions={"phone": phone}`. Its
     source is shipped with the imports and the definitions that it uses. It must not capture other variables.
@@ -317,14 +318,13 @@ class Job(VersionedPickle):
         folders: list[Path | str] = [Path(path) for path in _local_paths(entries)]
         if cluster.is_local:
             folders = [*_folders(entries), *self._list_buckets(entries, changes)]
-        options = _set_options(changes)
         if self._file is not None:
-            arguments = [str(self._file), *options, *_table_options(entries, tables)]
+            arguments = [str(self._file), *_set_options(changes), *_table_options(entries, tables)]
             if tables:
                 self._warn_of_categories(arguments, folders, cluster)
             return arguments, [self._file.parent, *folders]
-        file, code_folders = self._write_job_file(self._document(entries, changes, cluster))
-        return [str(file), *options, *_roots(code_folders)], [file.parent, *folders]
+        file, options = self._write_job_file(self._document(entries, changes, cluster), changes)
+        return [str(file), *options], [file.parent, *folders]
 
     def _list_buckets(self, entries: Mapping[str, Any], changes: Mapping[str, Any] | None) -> list[str]:
         """Returns the buckets of the job's tables and outputs."""
@@ -339,14 +339,15 @@ class Job(VersionedPickle):
         self._code_folders.append(folder)
         return folder
 
-    def _write_job_file(self, document: Mapping[str, Any]) -> tuple[Path, list[Path]]:
-        """Returns a temporary job file, and the folders that have its code and pretrained models."""
-        document = ship_code(document, self._make_code_folder)
+    def _write_job_file(self, document: Mapping[str, Any], changes: Mapping[str, Any] | None) -> tuple[Path, list[str]]:
+        """Returns a temporary job file, and the options with the overrides and the folders of its code and models."""
+        params = list_params(document.get("params"), changes or {})
+        document = ship_code(resolve_paths(document, params), self._make_code_folder)
         text = write(document)
         file = session().scratch() / f"job-{hashlib.sha256(text.encode()).hexdigest()[:12]}.yaml"
         file.write_text(text, encoding="utf-8")
         self._path_names[str(file)] = "the job"
-        return file, list_code_folders(document)
+        return file, [*_set_options(resolve_paths(changes or {}, params)), *_roots(list_code_folders(document))]
 
     def _build_source_map(self) -> dict[str, Any]:
         """Returns the arguments that messages name in place of temporary files."""
@@ -374,30 +375,29 @@ class Job(VersionedPickle):
         self, document: Mapping[str, Any], changes: Mapping[str, Any] | None, cluster: Cluster
     ) -> list[str]:
         """Returns the integer features that are categories in a frame."""
-        entries = {name: self._table_entry(name) for name in self._tables}
+        for name in self._tables:
+            self._table_entry(name)  # Converting a frame finds its categories.
         categories = set().union(*self._categories.values())
         if not categories:
             return []
         # Only the `sheaf` command knows which columns `prepare` returns, and which of them have a role.
-        file, code_folders = self._write_job_file({**document, "tables": entries})
-        command = [
-            "schema",
-            str(file),
-            "--after=prepare",
-            "-o",
-            "json",
-            *_set_options(changes),
-            *_roots([*_folders(entries), *code_folders, *self._list_buckets(entries, changes)]),
-        ]
-        prepared = json.loads(inspect_data(cluster, command, quiet=True, source_map=self._build_source_map()))[
-            "columns"
-        ]
+        prepared = self._inspect(["schema", "--after=prepare"], document, changes, cluster)["columns"]
         features = {one["name"]: one["type"] for one in prepared if one["role"] == "feature"}
         kinds = {name: kind for name, kind in features.items() if name in categories}
         for name in (name for name, kind in kinds.items() if kind.startswith("float")):
             message = f"column `{name}` has fractions as categories and is treated as a number; convert them to strings"
             warnings.warn(message, stacklevel=2)
         return [name for name, kind in kinds.items() if kind.startswith(("int", "uint"))]
+
+    def _inspect(
+        self, command: list[str], document: Mapping[str, Any], changes: Mapping[str, Any] | None, cluster: Cluster
+    ) -> Any:
+        """Returns the result of a subcommand of `sheaf data` for a document with this job's tables."""
+        entries = {name: self._table_entry(name) for name in self._tables}
+        file, options = self._write_job_file({**document, "tables": entries}, changes)
+        roots = _roots([*_folders(entries), *self._list_buckets(entries, changes)])
+        arguments = [*command, str(file), "-o", "json", *options, *roots]
+        return json.loads(inspect_data(cluster, arguments, quiet=True, source_map=self._build_source_map()))
 
     def _warn_of_categories(self, arguments: list[str], folders: list[Path | str], cluster: Cluster) -> None:
         """Warns about categorical columns that a job file treats as numbers.

@@ -35,6 +35,27 @@ class StoredFiles(Case):
         self.assertEqual(pq.read_table("job-2-rows.parquet").to_pydict(), {"x": [2]})
         self.assertEqual([file.read_text() for file in own], ["mine", "mine"])
 
+    def test_relative_paths_start_at_the_working_directory(self):
+        rows = {"x": [1.0, 2.0, 3.0], "y": [2.0, 4.0, 6.0]}
+        job = sheaf.Job(tables={"rows": rows}, write={"prepared": "words"})
+        job.run(quiet=True)
+        job.run({"write.prepared": Path("changed")}, quiet=True)
+        job = sheaf.Job(
+            tables={"rows": "$source"}, params={"source": "words", "out": "a"}, write={"prepared": "$out/b"}
+        )
+        job.run(quiet=True)
+        job.run({"out": os.path.abspath("absolute")}, quiet=True)
+        for folder in ("words", "changed", "a/b", "absolute/b"):
+            self.assertEqual(pq.read_table(folder).to_pydict(), rows, folder)
+
+        sheaf.Job(
+            tables={"shop.rows": rows},
+            train={"algorithm": "linear_regression", "target": "y"},
+            predict={"tables": {"shop.rows": {"path": "words"}}, "to": "scored/"},
+            write={"features": "matrix"},
+        ).run(quiet=True)
+        self.assertEqual([pq.read_table(folder).num_rows for folder in ("scored", "matrix")], [3, 3])
+
     def test_a_path_in_place_of_a_table_name_does_not_delete_its_folder(self):
         Path("data").mkdir()
         with self.assertRaisesRegex(ValueError, "table name"):
