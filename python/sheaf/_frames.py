@@ -5,7 +5,8 @@ from __future__ import annotations
 import io
 import math
 import numbers
-from collections.abc import Callable, Iterator, Mapping
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -26,9 +27,9 @@ def name_table_file(table: str) -> str:
 def to_table(frame: Any, description: str = "the frame", *, index: bool | Callable[[str], bool] = True) -> pa.Table:
     """Converts any frame to an Arrow table.
 
-    Accepts pandas, polars, Arrow, any object with an Arrow C stream, a mapping of columns, a list of row mappings, and
-    a 2-D array, whose columns are named `x0`, `x1` and so on. The named levels of a pandas index become columns, unless
-    `index` is false or is a function that rejects their name.
+    Accepts pandas, polars, Arrow tables and datasets, any object with an Arrow C stream, a mapping of columns, a row
+    mapping or a list of them, and a 2-D array, whose columns are named `x0`, `x1` and so on. The named levels of a
+    pandas index become columns, unless `index` is false or is a function that rejects their name.
     """
     if isinstance(frame, pa.Table):
         table = frame
@@ -36,8 +37,15 @@ def to_table(frame: Any, description: str = "the frame", *, index: bool | Callab
         table = pa.Table.from_batches([frame])
     elif is_pandas(frame):
         table = _from_pandas(frame, description, index)
+    elif _is_lazy_polars(frame):
+        table = pa.table(frame.collect())
+    elif _is_arrow_dataset(frame):
+        table = frame.to_table()
     elif hasattr(frame, "__arrow_c_stream__"):
         table = pa.table(frame)
+    elif isinstance(frame, Mapping) and any(map(_is_single_value, frame.values())):
+        # pandas marks a missing string as NaN, and one row cannot tell that its column is not a number.
+        table = pa.table({name: pa.array([value], from_pandas=True) for name, value in frame.items()})
     elif isinstance(frame, Mapping):
         table = pa.table({name: _from_values(values, name, description) for name, values in frame.items()})
     elif isinstance(frame, (list, tuple)) and frame and isinstance(frame[0], Mapping):
@@ -52,6 +60,23 @@ def to_table(frame: Any, description: str = "the frame", *, index: bool | Callab
             column = table.column(at).cast(pa.dictionary(kind.index_type, pa.large_string(), kind.ordered))
             table = table.set_column(at, table.field(at).name, column)
     return table
+
+
+def _is_single_value(value: Any) -> bool:
+    return isinstance(value, (str, bytes)) or not (isinstance(value, Iterable) or hasattr(value, "__len__"))
+
+
+def _is_instance(value: Any, module: str, *classes: str) -> bool:
+    """Checks a value's class without importing its library, which takes long and may not be installed."""
+    return isinstance(value, tuple(getattr(sys.modules.get(module), name, ()) for name in classes))
+
+
+def _is_lazy_polars(frame: Any) -> bool:
+    return _is_instance(frame, "polars", "LazyFrame")
+
+
+def _is_arrow_dataset(frame: Any) -> bool:
+    return _is_instance(frame, "pyarrow.dataset", "Dataset", "Scanner")
 
 
 def _from_pandas(frame: Any, description: str, index: bool | Callable[[str], bool]) -> pa.Table:
@@ -281,8 +306,9 @@ def move_versions_to_names(tables: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def is_frame(value: object) -> bool:
-    """Returns whether a value is a pandas, polars or Arrow frame. Lists and mappings do not count."""
-    return is_pandas(value) or isinstance(value, pa.RecordBatch) or hasattr(value, "__arrow_c_stream__")
+    """Returns whether a value is a pandas, polars or Arrow frame, lazy or not. Lists and mappings do not count."""
+    is_arrow = isinstance(value, pa.RecordBatch) or hasattr(value, "__arrow_c_stream__")
+    return is_arrow or is_pandas(value) or _is_lazy_polars(value) or _is_arrow_dataset(value)
 
 
 def is_pandas(frame: Any) -> bool:

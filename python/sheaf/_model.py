@@ -187,7 +187,8 @@ class Model(VersionedPickle, RecommenderQueries):
         Parameters
         ----------
         rows
-            A DataFrame with new rows of the table that the model was trained on.
+            A DataFrame with new rows of the table that the model was trained on, or one row as a dict. A lazy polars
+            frame gives a polars DataFrame, and a dict or an Arrow dataset gives an Arrow table.
         explain
             Whether to add each feature's contribution to the score (its SHAP value). An integer adds only that many of
             the largest contributions.

@@ -15,6 +15,7 @@ import numpy as np
 import pandas as pd
 import polars
 import pyarrow as pa
+import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 from order_data import ROWS, orders, returns
 from package_case import Case, is_running, until
@@ -112,6 +113,27 @@ class Models(Case):
             self.model.predict(whole.assign(items=1.5))
         with self.assertRaisesRegex(sheaf.InvalidJob, "column `items` not found"):
             self.model.predict(rows.drop(columns="items"))
+
+    def test_lazy_frames_and_datasets(self) -> None:
+        rows = orders()
+        expected = self.model.predict(rows)["probability"].to_numpy()
+        dataset = ds.dataset(pa.Table.from_pandas(rows, preserve_index=False))
+        for lazy, result_type in ((polars.from_pandas(rows).lazy(), polars.DataFrame), (dataset, pa.Table)):
+            scored = self.model.predict(lazy)
+            self.assertIsInstance(scored, result_type)
+            np.testing.assert_array_equal(scored["probability"].to_numpy(), expected)
+            self.assertEqual(returns({"path": lazy}).run().result.model.sha256, self.model.record["sha256"])
+        scanner = dataset.scanner(filter=ds.field("items") > 3)
+        counted = sheaf.sql("SELECT count(*) AS n FROM t", t=scanner)
+        self.assertEqual(counted["n"].to_pylist(), [(rows["items"] > 3).sum()])
+
+    def test_a_dictionary_is_one_row(self) -> None:
+        rows = orders().query("items < 8").head(3)
+        rows.loc[rows.index[1], "amount"] = rows.loc[rows.index[2], "country"] = None
+        for (_, row), expected in zip(rows.iterrows(), self.model.predict(rows)["probability"], strict=True):
+            self.assertEqual(self.model.predict(row.to_dict())["probability"].to_pylist(), [expected])
+        for row in ({"word": "one"}, {"n": 1, "tags": ["a", "b"]}):
+            self.assertEqual(sheaf.sql("SELECT * FROM t", t=row).to_pylist(), [row])
 
     def test_the_model_is_in_the_registry(self) -> None:
         self.assertIn(self.model.reference, [model.reference for model in sheaf.models()])
