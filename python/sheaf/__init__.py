@@ -15,6 +15,7 @@ Examples
 from importlib import metadata
 
 from ._cluster import Cluster, cluster, set_default_cluster
+from ._display import register_arrow_formatter
 from ._job import Job, Plan, Run
 from ._model import Model, model, models
 from ._others import Comparison, compare, import_model
@@ -36,6 +37,8 @@ try:
     __version__ = metadata.version("sheaf-ml")
 except metadata.PackageNotFoundError:  # The package is imported from a source checkout.
     __version__ = "0"
+
+register_arrow_formatter()
 
 __all__ = [
     "Broken",

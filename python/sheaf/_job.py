@@ -35,7 +35,7 @@ from ._model import Model
 from ._program import CheckFailedError, SheafError, call, call_json
 from ._progress_bar import ProgressBar
 from ._registry import select_registry
-from ._results import AttributeDict, save_page, slices, trials
+from ._results import AttributeDict, Metrics, save_page, slices, trials
 from ._user_code import is_python_table, list_code_folders, prepare_saved_folder, ship_code
 from ._versions import VersionedPickle
 from ._yaml import literal, write
@@ -541,9 +541,9 @@ class Run(VersionedPickle):
         return AttributeDict(self._result)
 
     @property
-    def metrics(self) -> AttributeDict:
+    def metrics(self) -> Metrics:
         """The metrics of each data split, as in `run.metrics.test.auc`."""
-        return AttributeDict(self.result.get("metrics") or {})
+        return Metrics(self.result.get("metrics") or {})
 
     @property
     def model(self) -> Model:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import json
 import os
 import shutil
@@ -34,7 +35,7 @@ from ._frames import (
 from ._program import CheckFailedError
 from ._recommender import RecommenderQueries
 from ._registry import RegistryHandle, select_registry
-from ._results import AttributeDict, save_page
+from ._results import AttributeDict, Coefficients, Importances, Metrics, save_page, trials
 from ._versions import VersionedPickle
 
 
@@ -86,6 +87,10 @@ class Model(VersionedPickle, RecommenderQueries):
     def __repr__(self) -> str:
         return f"sheaf.model({self.reference!r})"
 
+    def _repr_html_(self) -> str:
+        tables = [table._repr_html_() or "" for table in (self.metrics, self.importances, self.coefficients)]
+        return "".join([f"<p><code>{html.escape(repr(self))}</code></p>", *tables])
+
     @cached_property
     def record(self) -> dict[str, Any]:
         """The model's registry entry, as printed by `sheaf models show -o json`."""
@@ -93,19 +98,25 @@ class Model(VersionedPickle, RecommenderQueries):
         return found
 
     @property
-    def metrics(self) -> dict[str, Any]:
+    def metrics(self) -> Metrics:
         """The metrics of each data split (train, validation, test)."""
-        return self.record.get("metrics") or {}
+        return Metrics(self.record.get("metrics") or {})
 
     @property
-    def coefficients(self) -> dict[str, float]:
+    def coefficients(self) -> Coefficients:
         """The coefficients of a linear model, keyed by feature."""
-        return self.record.get("coefficients") or {}
+        return Coefficients(self.record.get("coefficients") or {})
 
     @property
-    def importances(self) -> dict[str, float]:
-        """The feature importances of a tree model, keyed by feature."""
-        return self.record.get("importances") or {}
+    def importances(self) -> Importances:
+        """The `gain`, `splits` and `cover` of each feature of a tree model, with the largest gain first."""
+        importances = self.record.get("importances") or {}
+        return Importances(sorted(importances.items(), key=lambda item: -item[1]["gain"]))
+
+    @property
+    def leaderboard(self) -> pa.Table:
+        """The trials of the hyperparameter search that produced the model, as in `Run.leaderboard`."""
+        return trials(self.record["result"])
 
     def tables(self) -> list[str]:
         """Returns the names of the tables that describe the model, such as `topics` or `rules`."""

@@ -17,6 +17,7 @@ from ._import import import_model
 from ._model import Model, open_model
 from ._program import NotFound
 from ._registry import RegistryHandle, select_registry
+from ._results import Metrics
 
 __all__ = ["Comparison", "compare", "import_model"]
 
@@ -43,9 +44,9 @@ class Comparison:
         return self._text
 
     @property
-    def metrics(self) -> dict[str, dict[str, float]]:
+    def metrics(self) -> Metrics:
         """The metrics of each model, keyed by its reference. They are empty if the rows have no labels."""
-        return {model["reference"]: model["metrics"] or {} for model in self.details["models"]}
+        return Metrics({model["reference"]: model["metrics"] or {} for model in self.details["models"]})
 
     @property
     def tests(self) -> dict[str, dict[str, Any]]:

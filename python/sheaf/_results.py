@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 
+from ._display import render_table
 from ._program import SheafError
 
 
@@ -30,6 +32,54 @@ class AttributeDict(dict[str, Any]):
 
 Facts = AttributeDict
 """The former name of `AttributeDict`, which existing pickles refer to."""
+
+
+class TableDict(dict[str, Any], ABC):
+    """A dict that a notebook displays as a table, and that converts to a DataFrame."""
+
+    @abstractmethod
+    def _list_rows(self) -> list[dict[str, Any]]: ...
+
+    def to_arrow(self) -> pa.Table:
+        """Returns the table as an Arrow table."""
+        return _table(self._list_rows())
+
+    def to_pandas(self) -> Any:
+        """Returns the table as a pandas DataFrame."""
+        return self.to_arrow().to_pandas()
+
+    def to_polars(self) -> Any:
+        """Returns the table as a polars DataFrame."""
+        import polars
+
+        return polars.from_arrow(self.to_arrow())
+
+    def _repr_html_(self) -> str | None:
+        return render_table(self.to_arrow()) if self else None
+
+
+class Metrics(TableDict, AttributeDict):
+    """The metrics of each split or model. As a table, it has one row for each metric."""
+
+    def _list_rows(self) -> list[dict[str, Any]]:
+        columns = [split for split in ("train", "validation", "test") if split in self]
+        columns += [name for name in self if name not in columns]
+        metrics = dict.fromkeys(metric for name in columns for metric in self[name])
+        return [{"metric": metric} | {name: self[name].get(metric) for name in columns} for metric in metrics]
+
+
+class Importances(TableDict):
+    """The `gain`, `splits` and `cover` of each feature."""
+
+    def _list_rows(self) -> list[dict[str, Any]]:
+        return [{"feature": feature, "gain": importance["gain"]} | importance for feature, importance in self.items()]
+
+
+class Coefficients(TableDict):
+    """The coefficient of each feature."""
+
+    def _list_rows(self) -> list[dict[str, Any]]:
+        return [{"feature": feature, "coefficient": coefficient} for feature, coefficient in self.items()]
 
 
 class SavedPage(str):
