@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import html
 import json
@@ -30,6 +29,7 @@ from ._frames import (
     to_table,
     write_parquet,
 )
+from ._job_frames import discard_frame, restore_integer_categories, write_hashed_frame
 from ._job_paths import list_params, resolve_paths
 from ._model import Model
 from ._program import CheckFailedError, SheafError, call, call_json
@@ -425,14 +425,8 @@ class Job(VersionedPickle):
                     "milliseconds; convert them with `.dt.total_seconds()` for training and scoring",
                     stacklevel=2,
                 )
-        found = {column: kind for column, kind in category_columns(table).items() if not is_text(kind)}
-        for column in (column for column, kind in found.items() if pa.types.is_floating(kind)):
-            # pandas stores integers as floats when some of them are missing.
-            with contextlib.suppress(pa.ArrowInvalid):
-                codes = table[column].cast(found[column]).cast(pa.int64())
-                table = table.set_column(table.column_names.index(column), column, codes)
-        self._categories[name] = set(found)
-        return table
+        self._categories[name] = {column for column, kind in category_columns(table).items() if not is_text(kind)}
+        return restore_integer_categories(table)
 
     def _mentions(self, column: str) -> bool:
         """Returns whether the job refers to a column. An index that it does not refer to must not become a feature."""
@@ -461,7 +455,7 @@ class Job(VersionedPickle):
         if frame is None:
             return {**table, "path": _absolute(str(table["path"]))} if "path" in table else dict(table)
         if name not in self._frames or not self._frames[name].exists():
-            self._frames[name] = write_frame(self._convert(name, frame), name)
+            self._frames[name] = write_hashed_frame(self._convert(name, frame), name)
         return {"path": str(self._frames[name]), **table_options} if table_options else str(self._frames[name])
 
     def _split(self, name: str) -> tuple[Any, dict[str, Any]]:
@@ -582,18 +576,6 @@ class Run(VersionedPickle):
             call(["jobs", "report", self.id, "--to", str(file)], env=self._place.env())
             page = file.read_text(encoding="utf-8")
         return save_page(page, path)
-
-
-def write_frame(frame: Any, name: str) -> Path:
-    """Writes a DataFrame to a temporary Parquet file that the local cluster can read."""
-    file = session().make_folder() / name_table_file(name)
-    write_parquet(to_table(frame, f"table {name}"), file)
-    return file
-
-
-def discard_frame(file: Path) -> None:
-    """Deletes a file that `write_frame` has written, and its directory."""
-    shutil.rmtree(file.parent, ignore_errors=True)
 
 
 def _choose_saved_path(job_file: Path, ending: str, in_use: list[Path]) -> Path:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import html
 import json
 import os
@@ -10,6 +11,7 @@ import tempfile
 import threading
 import warnings
 import weakref
+from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -32,7 +34,8 @@ from ._frames import (
     stream,
     to_table,
 )
-from ._program import CheckFailedError
+from ._job_frames import discard_frame, find_frame_hash, restore_integer_categories, write_hashed_frame
+from ._program import CheckFailedError, SheafError
 from ._recommender import RecommenderQueries
 from ._registry import RegistryHandle, select_registry
 from ._results import AttributeDict, Coefficients, Importances, Metrics, save_page, trials
@@ -118,6 +121,19 @@ class Model(VersionedPickle, RecommenderQueries):
         """The trials of the hyperparameter search that produced the model, as in `Run.leaderboard`."""
         return trials(self.record["result"])
 
+    @property
+    def frame_hashes(self) -> dict[str, str]:
+        """The SHA-256 hash of each frame that the model was trained on, as Parquet, by the name of its table.
+
+        Frames that were uploaded to a cluster are not listed, because the cluster keeps them with the model.
+        """
+        return {name: digest for name, path in self._table_paths.items() if (digest := find_frame_hash(path))}
+
+    @property
+    def _table_paths(self) -> dict[str, str]:
+        tables = (self.record.get("job") or {}).get("tables") or []
+        return {table["name"]: table["path"] for table in tables if table["path"] and "connection" not in table}
+
     def tables(self) -> list[str]:
         """Returns the names of the tables that describe the model, such as `topics` or `rules`."""
         return [row["table"] for row in self._read_table_rows()]
@@ -146,7 +162,7 @@ class Model(VersionedPickle, RecommenderQueries):
         output = self._registry.call(["models", "table", self.reference, *name, "-o", "json"], use_server=True)
         return [json.loads(line) for line in output.splitlines()]
 
-    def publish_trial(self, trial: int, *, name: str | None = None, alias: str | None = None) -> Model:
+    def publish_trial(self, trial: int, *, name: str | None = None, alias: str | None = None, **tables: Any) -> Model:
         """Retrains another trial of this model's hyperparameter search, publishes it, and returns the new version.
 
         Parameters
@@ -157,17 +173,83 @@ class Model(VersionedPickle, RecommenderQueries):
             The name of the model in the registry. The default is the name that the job publishes under.
         alias
             An alias to point to the new version.
+        **tables
+            DataFrames or paths by table name, as in `reproduce`.
         """
         options = [
             f"--{key}={value}"
             for key, value in (("trial", trial), ("name", name), ("alias", alias))
             if value is not None
         ]
-        if self.cluster is None:
-            tables = [table for table in self.record["job"]["tables"] if "connection" not in table]
-            options += [f"--table={table['name']}={table['path']}" for table in tables if table["path"]]
-        published = self._registry.call_json(["models", "publish", self.reference, *options, "--quiet"])["model"]
+        published = self._current_version()._retrain("publish", options, tables)["model"]
         return open_model(f"{published['name']}@{published['version']}", self._registry)
+
+    def reproduce(self, **tables: Any) -> AttributeDict:
+        """Trains the model again from its recorded job, and checks that it is bit-for-bit identical.
+
+        Nothing is published. A warning names each frame whose hash is not the one in `frame_hashes`.
+
+        Parameters
+        ----------
+        **tables
+            The frames that the model was trained on, and the paths of tables that have moved, by table name.
+
+        Returns
+        -------
+        AttributeDict
+            The output of `sheaf models reproduce`, with the model hashes `expected` and `found`.
+
+        Raises
+        ------
+        CheckFailedError
+            If the new model differs. Its `result` holds the value that would have been returned.
+        """
+        version = self._current_version()
+        try:
+            return AttributeDict(version._retrain("reproduce", [], tables))
+        except CheckFailedError as error:
+            if not error.result or "same" not in error.result:
+                raise
+            changes = "".join(f"\n  changed: {change}" for change in error.result["changes"])
+            message = f"the retrained model differs from {version.reference}{changes}"
+            raise CheckFailedError(message, AttributeDict(error.result)) from None
+
+    def _retrain(self, command: str, options: list[str], tables: dict[str, Any]) -> Any:
+        """Runs a subcommand of `sheaf models` that reruns the recorded job, and returns its result."""
+        # Naming a local table allows the command to read it.
+        locations = self._table_paths if self.cluster is None else {}
+        with contextlib.ExitStack() as stack:
+            for name, table in move_versions_to_names(tables).items():
+                locations.pop(name.partition("@")[0], None)
+                if is_location(table):
+                    locations[name] = os.fspath(table)
+                    continue
+
+                file = write_hashed_frame(restore_integer_categories(self._to_table(table, name)), name)
+                stack.callback(discard_frame, file)
+                locations[name] = str(file)
+                if self.frame_hashes.get(name) not in (None, find_frame_hash(file)):
+                    warnings.warn(
+                        f"the frame `{name}` has another hash than in training; "
+                        "its values, types or order have changed, or the version of pyarrow has",
+                        stacklevel=3,
+                    )
+
+            options = [*options, *(f"--table={name}={location}" for name, location in locations.items()), "--quiet"]
+            with self._explain_missing_frames(tables):
+                return self._registry.call_json(["models", command, self.reference, *options])
+
+    @contextlib.contextmanager
+    def _explain_missing_frames(self, given: dict[str, Any]) -> Iterator[None]:
+        """Replaces an error about the temporary file of a training frame by one that asks for the frame."""
+        try:
+            yield
+        except SheafError as error:
+            missing = [name for name in self.frame_hashes if name not in given]
+            if not any(os.path.dirname(self._table_paths[name]) in str(error) for name in missing):
+                raise
+            arguments = ", ".join(f"{name}=…" for name in missing)
+            raise type(error)(f"the model was trained on frames that it does not keep; pass {arguments}") from None
 
     def predict(
         self,
@@ -377,7 +459,8 @@ class Model(VersionedPickle, RecommenderQueries):
             command = ["predict", self.reference, *table_options, "--to", str(target), "--quiet"]
             try:
                 # On a cluster, this is a job that Ctrl-C must cancel.
-                result = self._registry.call_json([*command, *options], use_server=self.cluster is None)
+                with self._explain_missing_frames(tables):
+                    result = self._registry.call_json([*command, *options], use_server=self.cluster is None)
             except CheckFailedError as error:
                 # A violated limit of `monitor` fails the command after it has written the predictions.
                 if not (error.result and error.result.get("outputs")):
@@ -572,7 +655,8 @@ class Model(VersionedPickle, RecommenderQueries):
             if report is not None:
                 options.append(f"--report={os.fspath(report)}")
             try:
-                return AttributeDict(self._registry.call_json(["monitor", version.reference, *options, "--quiet"]))
+                with version._explain_missing_frames(tables):
+                    return AttributeDict(self._registry.call_json(["monitor", version.reference, *options, "--quiet"]))
             except CheckFailedError as error:
                 error.result = error.result and AttributeDict(error.result)
                 raise

@@ -16,7 +16,8 @@ import pyarrow as pa
 from ._buckets import list_buckets, list_buckets_of_sql
 from ._cluster import Cluster, inspect_data, select_cluster, session
 from ._frames import is_location, move_versions_to_names
-from ._job import _absolute, _folder, _strings, discard_frame, write_frame
+from ._job import _absolute, _folder, _strings
+from ._job_frames import discard_frame, write_frame
 from ._program import SheafError, call
 from ._query_frames import QueryFrame, guess_used_columns, read_result
 from ._results import AttributeDict

@@ -10,7 +10,7 @@ from ._cluster import Cluster, select_cluster
 from ._cluster import store as default_store
 from ._program import call, call_json
 
-_SCORING_COMMANDS = (["predict"], ["monitor"], ["models", "compare"])
+_COMMANDS_WITH_CODE = (["predict"], ["monitor"], ["models", "compare"], ["models", "reproduce"])
 
 
 @dataclass(frozen=True)
@@ -31,7 +31,7 @@ class RegistryHandle:
         return call_json(self._add_options(args), env=self.cluster.env() if self.cluster else None, **options)
 
     def _add_options(self, args: Sequence[str]) -> list[str]:
-        if self.allow_python and any(list(args[: len(command)]) == command for command in _SCORING_COMMANDS):
+        if self.allow_python and any(list(args[: len(command)]) == command for command in _COMMANDS_WITH_CODE):
             args = [*args, "--allow-python"]
         return [*args, "--remote"] if self.cluster else [*args, "--store", self.store]
 

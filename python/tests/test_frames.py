@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import io
 import unittest
 import warnings
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
+import yaml
 from package_case import Case
 
 import sheaf
@@ -83,6 +85,32 @@ class Jobs(Case):
             with sheaf.Job(tables={"t": frame}, train={"algorithm": "linear_regression"}, **sections) as job:
                 hashes.add(job.run(quiet=True).result.model.sha256)
         self.assertEqual(len(hashes), 1)
+
+    def test_a_model_is_reproduced_from_the_same_frames(self) -> None:
+        # The index and the categories are converted on their way into the job.
+        sales = stores().rename_axis("sale")
+        sales["code"] = sales.code.astype(float).mask(sales.code == 0).astype("category")
+        shops = pd.DataFrame({"code": range(12), "area": np.arange(12.0) ** 2})
+        sections = {"prepare": "SELECT * FROM sales JOIN shops USING (code)", "split": {"test": 0.3}, "train": STUMP}
+        tables = {"sales": sales, "shops": shops}
+        with sheaf.Job(tables=tables, columns={"target": "y", "key": "sale"}, **sections) as job:
+            model = sheaf.model(job.run(quiet=True).id)
+            paths = {name: Path(file) for name, file in yaml.safe_load(job.to_yaml())["tables"].items()}
+            hashes = {name: hashlib.sha256(file.read_bytes()).hexdigest() for name, file in paths.items()}
+        self.assertEqual(model.frame_hashes, hashes)
+
+        with warnings.catch_warnings():
+            warnings.simplefilter("error")
+            self.assertEqual(model.reproduce(sales=sales.copy(), shops=shops).found, model.record["sha256"])
+        with (
+            self.assertWarnsRegex(UserWarning, "`sales` has another hash"),
+            self.assertRaisesRegex(sheaf.CheckFailedError, "differs from") as caught,
+        ):
+            model.reproduce(sales=sales.assign(y=sales.y + 1), shops=shops)
+        self.assertFalse(caught.exception.result.same)
+        for method in (model.reproduce, model.predict, model.monitor):
+            with self.assertRaisesRegex(sheaf.SheafError, "does not keep; pass shops=…$"):
+                method(sales=sales)
 
     def test_a_job_file_is_not_changed_but_warns(self) -> None:
         text = "version: 1\nname: f\ntables: {t: none.parquet}\ntrain: {algorithm: linear_regression, target: y}\n"
