@@ -24,12 +24,10 @@ from ._frames import (
     is_frame,
     is_location,
     is_text,
-    name_table_file,
     read_stream,
     to_table,
-    write_parquet,
 )
-from ._job_frames import discard_frame, restore_integer_categories, write_hashed_frame
+from ._job_frames import discard_frame, find_frame_hash, restore_integer_categories, write_hashed_frame
 from ._job_paths import list_params, resolve_paths
 from ._model import Model
 from ._program import CheckFailedError, SheafError, call, call_json
@@ -150,10 +148,11 @@ class Job(VersionedPickle):
         return write(ship_code(document, self._make_code_folder))
 
     def save(self, path: str | os.PathLike[str]) -> Path:
-        """Saves the job as a job file, with each DataFrame as a Parquet file next to it, and returns its path.
+        """Saves the job as a job file that trains the same model, and returns its path.
 
-        The source of functions and classes is written to the folder `NAME-code` next to it. If such a name is taken by
-        something that the replaced job file does not refer to, it gets a number.
+        Each DataFrame is written to the folder `NAME-TABLE.parquet` next to it, with the rows that it had when the job
+        first read it. The source of functions and classes is written to the folder `NAME-code`. If such a name is taken
+        by something that the replaced job file does not refer to, it gets a number.
 
         Parameters
         ----------
@@ -176,10 +175,16 @@ class Job(VersionedPickle):
             if frame is None:
                 entries[name] = sources[name]
                 continue
-            file = _choose_saved_path(target, name_table_file(name), in_use)
-            in_use.append(file.resolve())
-            write_parquet(self._convert(name, frame), file)
-            entries[name] = {"path": file.name, **table_options} if table_options else file.name
+            # Without a key, the name of a file determines its row ids, so each copy keeps its name in a folder.
+            copy = self._copy_frame(name)
+            folder = _choose_saved_path(target, copy.name, in_use)
+            in_use.append(folder.resolve())
+            if folder.is_file():
+                folder.unlink()  # An earlier release saved the frame under this name.
+            folder.mkdir(exist_ok=True)
+            shutil.copyfile(copy, folder / copy.name)
+            location = literal(f"{folder.name}/{copy.name}")
+            entries[name] = {"path": location, **table_options} if table_options else location
         code = target.with_name(f"{target.stem}-code")
 
         def make_code_folder() -> Path:
@@ -444,19 +449,26 @@ class Job(VersionedPickle):
         return any(re.search(word, text) for text in _strings(sections))
 
     def _table_entry(self, name: str) -> Any:
-        """Returns a table's entry for the job file: an absolute path, a URL or a mapping of options.
-
-        A DataFrame is written to a temporary file on first use.
-        """
+        """Returns a table's entry for the job file: an absolute path, a URL or a mapping of options."""
         table = self._tables[name]
         if is_location(table):
             return _absolute(os.fspath(table))
         frame, table_options = self._split(name)
         if frame is None:
             return {**table, "path": _absolute(str(table["path"]))} if "path" in table else dict(table)
-        if name not in self._frames or not self._frames[name].exists():
-            self._frames[name] = write_hashed_frame(self._convert(name, frame), name)
-        return {"path": str(self._frames[name]), **table_options} if table_options else str(self._frames[name])
+        copy = str(self._copy_frame(name))
+        return {"path": copy, **table_options} if table_options else copy
+
+    def _copy_frame(self, name: str) -> Path:
+        """Returns the temporary file of a DataFrame, which is written on first use, and again if it was deleted."""
+        earlier = self._frames.get(name)
+        if earlier is not None and earlier.exists():
+            return earlier
+        copy = self._frames[name] = write_hashed_frame(self._convert(name, self._split(name)[0]), name)
+        if earlier is not None and find_frame_hash(earlier) != find_frame_hash(copy):
+            message = f"the frame `{name}` has changed since the job first read it, so the job may train another model"
+            warnings.warn(message, stacklevel=2)
+        return copy
 
     def _split(self, name: str) -> tuple[Any, dict[str, Any]]:
         """Splits a table such as `{"path": frame, "time": "sent"}` into its DataFrame, if any, and other options."""
@@ -581,13 +593,13 @@ class Run(VersionedPickle):
 def _choose_saved_path(job_file: Path, ending: str, in_use: list[Path]) -> Path:
     """Returns a path beside a job file that is free, or that an earlier save has written.
 
-    Only those appear in a saved job without a directory, because the user's own paths are made absolute.
+    Only those are relative in a saved job, because the user's own paths are made absolute.
     """
     earlier = job_file.read_text("utf-8", "replace") if job_file.is_file() else ""
     path = usual = job_file.with_name(f"{job_file.stem}-{ending}")
     number = 1
-    while path.resolve() in in_use or (
-        os.path.lexists(path) and not re.search(rf': "?{re.escape(path.name)}[",}}\n]', earlier)
+    while any(used.is_relative_to(path.resolve()) for used in in_use) or (
+        os.path.lexists(path) and not re.search(rf': "?{re.escape(literal(path.name))}[/",}}\n]', earlier)
     ):
         number += 1
         path = job_file.with_name(f"{job_file.stem}-{number}-{ending}")

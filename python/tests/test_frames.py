@@ -86,6 +86,20 @@ class Jobs(Case):
                 hashes.add(job.run(quiet=True).result.model.sha256)
         self.assertEqual(len(hashes), 1)
 
+    def test_a_saved_job_without_a_key_trains_the_same_model(self) -> None:
+        frame = stores()[["noise", "y"]]
+        job = sheaf.Job(tables={"t": frame}, columns={"target": "y"}, split={"test": 0.3}, train=STUMP)
+        expected = job.run(quiet=True).result.model.sha256
+        frame["copy_of_y"] = frame.y
+        # Release 0.5 saved a frame as a single file.
+        Path("keyless.yaml").write_text("tables: {t: keyless-t.parquet}\n")
+        frame.to_parquet("keyless-t.parquet")
+        for _ in range(2):
+            saved = job.save("keyless.yaml")
+        self.assertEqual(sheaf.Job(saved).run(quiet=True).result.model.sha256, expected)
+        self.assertEqual([path.name for path in Path().glob("keyless-*")], ["keyless-t.parquet"])
+        self.assertEqual(list(pd.read_parquet("keyless-t.parquet")), ["noise", "y"])
+
     def test_a_model_is_reproduced_from_the_same_frames(self) -> None:
         # The index and the categories are converted on their way into the job.
         sales = stores().rename_axis("sale")
