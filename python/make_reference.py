@@ -50,6 +50,17 @@ SECTIONS = {
         "_specialized.UnivariateRegressor",
     ],
 }
+TYPED_HEADER = """## Typed sections
+
+Each class creates the dict that a job file has in its place, and omits the arguments that are `None`. A key that is a
+Python keyword gets an underscore, as in `from_`. The required arguments of all but the learners may be positional.
+`Sql` and `Rename` take a dict by column, and `PointInTime` takes each table's `Events` as a keyword argument."""
+TYPED_MODULES = {
+    "sections": "[The job file](job-file.md)",
+    "steps": "[Steps](parameters.md#steps)",
+    "checks": "[Checks](parameters.md#checks)",
+    "learners": "[Algorithms](parameters.md#algorithms)",
+}
 WIDTH = 120
 
 
@@ -129,6 +140,15 @@ def format_object(path: str) -> list[str]:
     return blocks + format_members(value, has_inherited=path == "Model")
 
 
+def format_typed_modules() -> list[str]:
+    """Returns the blocks that list the typed classes, whose parameters the job file's reference describes."""
+    rows = ["| Module | Parameters | Classes |", "|---|---|---|"]
+    for module, link in TYPED_MODULES.items():
+        classes = ", ".join(f"`{name}`" for name in pkgutil.resolve_name(f"sheaf.{module}:__all__"))
+        rows.append(f"| `sheaf.{module}` | {link} | {classes} |")
+    return [TYPED_HEADER, "\n".join(rows)]
+
+
 def format_page() -> str:
     """Returns the text of the reference."""
     estimators = [f"estimators.{name}" for name in pkgutil.resolve_name("sheaf.estimators:__all__")]
@@ -137,6 +157,8 @@ def format_page() -> str:
         blocks.append(f"## {title}")
         for path in paths:
             blocks += format_object(path)
+        if title == "Jobs":
+            blocks += format_typed_modules()
     return "\n\n".join(filter(None, blocks)) + "\n"
 
 

@@ -14,6 +14,10 @@ Examples
 
 from importlib import metadata
 
+from . import checks as checks
+from . import learners as learners
+from . import sections as sections
+from . import steps as steps
 from ._cluster import Cluster, cluster, set_default_cluster
 from ._display import register_arrow_formatter
 from ._job import Job, Plan, Run

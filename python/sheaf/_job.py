@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import html
+import inspect
 import json
 import os
 import re
@@ -13,7 +14,7 @@ import uuid
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
@@ -37,6 +38,10 @@ from ._results import AttributeDict, Metrics, save_page, slices, trials
 from ._user_code import is_python_table, list_code_folders, prepare_saved_folder, ship_code
 from ._versions import VersionedPickle
 from ._yaml import literal, write
+from .sections import JobSections
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 Tables = Mapping[str, Any]
 """Tables by name. Each is a DataFrame, a path, a URL, or a mapping of table options as in a job file."""
@@ -81,12 +86,13 @@ class Job(VersionedPickle):
         The input tables by name. Each is a DataFrame, a path, a URL, or a mapping of table options whose `path` may be
         a DataFrame, such as `{"path": frame, "time": "sent"}`. They replace the job file's tables of the same name.
     **sections
-        Other sections of a job file, such as `columns` and `train`. They cannot be combined with a path.
+        Other sections of a job file, such as `columns` and `train`. They cannot be combined with a path. Each is a
+        dict, or its typed equivalent from `sheaf.sections`, `sheaf.steps`, `sheaf.checks` or `sheaf.learners`.
 
     Examples
     --------
     >>> sheaf.Job("churn.yaml")
-    >>> sheaf.Job(tables={"orders": frame}, columns={"target": "returned"}, train={"algorithm": "lightgbm"})
+    >>> sheaf.Job(tables={"orders": frame}, columns=Columns(target="returned"), train=GradientBoosting(task="binary"))
     """
 
     _caller = "sheaf.Job({section}=...)"
@@ -98,7 +104,7 @@ class Job(VersionedPickle):
         /,
         *,
         tables: Tables | None = None,
-        **sections: Any,
+        **sections: Unpack[JobSections],
     ) -> None:
         self._file = None
         given: dict[str, Any] = {}
@@ -111,7 +117,7 @@ class Job(VersionedPickle):
                     f"sections cannot be passed together with the job file {self._file.name}; "
                     "override its settings when you run it, as in run({'train.l2': 0.1})"
                 )
-        self._sections = {**given, **sections}
+        self._sections: dict[str, Any] = {**given, **sections}
         self._tables = dict(self._sections.pop("tables", None) or {}) | dict(tables or {})
         self._frames: dict[str, Path] = {}
         self._categories: dict[str, set[str]] = {}
@@ -478,6 +484,17 @@ class Job(VersionedPickle):
         return (table if _is_frame(table) else None), {}
 
 
+def _add_sections(signature: inspect.Signature) -> inspect.Signature:
+    """Returns a signature that names each section before `**sections`."""
+    *named, others = signature.parameters.values()
+    sections = [inspect.Parameter(name, others.KEYWORD_ONLY, default=None) for name in JobSections.__annotations__]
+    return signature.replace(parameters=[*named, *sections, others])
+
+
+# Jupyter completes arguments from this attribute, and does not understand `Unpack`.
+Job.__signature__ = _add_sections(inspect.signature(Job))  # type: ignore[attr-defined]
+
+
 class Run(VersionedPickle):
     """A submitted job, which is either running or finished. `Job.run` returns it.
 
@@ -611,7 +628,7 @@ def _choose_saved_path(job_file: Path, ending: str, in_use: list[Path]) -> Path:
 def _is_frame(table: Any) -> bool:
     """Returns whether a table is in-memory data rather than a path, a URL or a mapping of table options."""
     keys = ("path", "sql", "connection")
-    has_options = isinstance(table, Mapping) and any(isinstance(table.get(key), str) for key in keys)
+    has_options = isinstance(table, Mapping) and any(is_location(table.get(key)) for key in keys)
     return not (is_location(table) or has_options or is_python_table(table))
 
 
