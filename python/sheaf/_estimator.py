@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -133,6 +133,17 @@ class Estimator(VersionedPickle, Parameterized):
     def _check_fitted(self) -> None:
         if not self.__sklearn_is_fitted__():
             raise NotFittedError(f"this {type(self).__name__} is not fitted yet; call fit() first")
+
+    def _to_learner(self, find_classification_task: Callable[[], str]) -> tuple[dict[str, Any], int | None]:
+        """Returns the `train` section of a job, and the job's seed if the learner has no seed of its own."""
+        params = self._resolve_params()
+        seed = None if "seed" in self._names() else params.pop("seed", None)
+        learner = {"algorithm": self.algorithm}
+        if self.has_task_parameter:
+            learner["task"] = find_classification_task() if self.kind == "classifier" else "regression"
+        if isinstance(params.get("class_weight"), Mapping):
+            params["class_weight"] = {_label_text(label): weight for label, weight in params["class_weight"].items()}
+        return learner | params, seed
 
     def _read_samples(self, X: Any, y: Any, sample_weight: Any) -> _Samples:
         owner, matrix = type(self).__name__, read_matrix(X)

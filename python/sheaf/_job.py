@@ -13,6 +13,7 @@ import tempfile
 import uuid
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +29,7 @@ from ._frames import (
     read_stream,
     to_table,
 )
+from ._job_estimators import replace_estimators
 from ._job_frames import discard_frame, find_frame_hash, restore_integer_categories, write_hashed_frame
 from ._job_paths import list_params, resolve_paths
 from ._model import Model
@@ -88,6 +90,7 @@ class Job(VersionedPickle):
     **sections
         Other sections of a job file, such as `columns` and `train`. They cannot be combined with a path. Each is a
         dict, or its typed equivalent from `sheaf.sections`, `sheaf.steps`, `sheaf.checks` or `sheaf.learners`.
+        `train` may also be an estimator, of which only the parameters are used.
 
     Examples
     --------
@@ -368,16 +371,18 @@ class Job(VersionedPickle):
     def _document(
         self, entries: Mapping[str, Any], changes: Mapping[str, Any] | None = None, on: Cluster | None = None
     ) -> dict[str, Any]:
-        """Returns the job as the mapping that a job file holds, with the integer categories of frames declared."""
+        """Returns the mapping that a job file holds: without estimators, and with the integer categories of frames."""
         sections = {"version": 1, "name": "notebook", **self._sections}
         head = {name: sections.pop(name) for name in ("version", "name")}
         document = {**head, "tables": dict(entries), **sections}
         if self._file is not None or not ("train" in sections or "features" in sections):
             return document
+        cluster = on or session()
+        document = replace_estimators(document, changes or {}, partial(self._inspect, ["profile"], cluster=cluster))
         columns = dict(sections.get("columns") or {})
         declared = columns.get("categorical") or []
         declared = [declared] if isinstance(declared, str) else list(declared)
-        found = [literal(name) for name in self._integer_categories(document, changes, on or session())]
+        found = [literal(name) for name in self._integer_categories(document, changes, cluster)]
         if found:
             document["columns"] = columns | {"categorical": list(dict.fromkeys(declared + found))}
         return document

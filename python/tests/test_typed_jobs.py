@@ -10,10 +10,12 @@ import jedi
 import pandas as pd
 from order_data import ROWS, orders
 from package_case import Case
+from sklearn import linear_model
 from typed_jobs import create_job
 
 import sheaf
 from sheaf._program import call_json
+from sheaf.estimators import GradientBoostingRegressor, LogisticRegression, RandomForestClassifier
 from sheaf.learners import GradientBoosting
 from sheaf.steps import Hash
 
@@ -54,6 +56,39 @@ class TypedJobs(Case):
         self.assertEqual(found.checks, expected.checks)
         self.assertEqual(len(pd.read_parquet("scored")), ROWS)
         self.assertEqual(call_json(["run", str(job.save("typed.yaml")), "--quiet"])["model"], found.model)
+
+    def test_an_estimator_trains_the_model_of_its_learner(self) -> None:
+        forest = {"algorithm": "random_forest", "trees": 2, "seed": 5}
+        boosting = {"algorithm": "gradient_boosting", "task": "regression", "trees": 3, "early_stopping": {"rounds": 2}}
+        steps = [{"impute": "amount"}, {"one_hot": "country"}]
+        for target, estimator, sections in [
+            (
+                "returned",
+                RandomForestClassifier(n_estimators=2, random_state=5, class_weight={True: 3}),
+                {"train": forest | {"task": "binary", "class_weight": {"true": 3}}},
+            ),
+            ("country", RandomForestClassifier(trees=2, seed=5), {"train": forest | {"task": "multiclass"}}),
+            ("items", GradientBoostingRegressor(trees=3, early_stopping=2), {"train": boosting}),
+            (
+                "returned",
+                LogisticRegression(features=steps, random_state=9),
+                {"train": {"algorithm": "logistic_regression", "features": steps}, "seed": 9},
+            ),
+        ]:
+            shared = {"columns": {"target": target, "key": "order_id"}, "split": {"validation": 0.3}}
+            jobs = [sheaf.Job(tables={"t": orders()}, **shared, **own) for own in ({"train": estimator}, sections)]
+            found, expected = (job.run({"evaluate.splits": "train"}, quiet=True).result.model.sha256 for job in jobs)
+            self.assertEqual(found, expected, estimator)
+
+    def test_unusable_estimators_are_explained(self) -> None:
+        for sections, message in [
+            ({"train": linear_model.Ridge()}, "class in sheaf.estimators .* not Ridge"),
+            ({"train": [LogisticRegression]}, "takes an instance"),
+            ({"train": LogisticRegression()}, "needs a target"),
+            ({"train": LogisticRegression(random_state=1), "seed": 2, "columns": {"positive": 1}}, "already 2"),
+        ]:
+            with self.assertRaisesRegex((TypeError, sheaf.InvalidJob), message):
+                sheaf.Job(tables={"t": orders()}, **sections).to_yaml()
 
     def test_sections_are_dicts(self) -> None:
         learner = GradientBoosting(trees=5, l2=0, features=[Hash("city", 8, as_="cities")])
