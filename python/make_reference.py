@@ -20,6 +20,7 @@ HEADER = """# Python API
 [Python guide](../guides/python.md) introduces the package."""
 # The objects of each section, by their names within `sheaf`. The estimators follow them.
 SECTIONS = {
+    "Starter jobs": ["train", "TrainedModel", "starter_job"],
     "Jobs": ["Job", "Run", "Plan", "_results.AttributeDict", "_results.TableDict", "_results.SavedPage"],
     "Models": ["model", "models", "Model", "_model.EmbeddedModel", "import_model", "compare", "Comparison"],
     "Queries and profiles": ["sql", "profile", "Profile"],

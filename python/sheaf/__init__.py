@@ -5,6 +5,7 @@ The package runs the same jobs as the `sheaf` command and trains bit-for-bit ide
 Examples
 --------
 >>> import sheaf
+>>> model = sheaf.train(frame, target="churned")
 >>> job = sheaf.Job("churn.yaml")
 >>> job.prepared(limit=1000).to_pandas()
 >>> run = job.run({"train.trees": 500})
@@ -36,6 +37,7 @@ from ._program import (
 )
 from ._questions import Profile, profile, sql
 from ._script import commit_checkpoint, dataset
+from ._train import TrainedModel, starter_job, train
 
 try:
     __version__ = metadata.version("sheaf-ml")
@@ -59,6 +61,7 @@ __all__ = [
     "Profile",
     "Run",
     "SheafError",
+    "TrainedModel",
     "Unreachable",
     "cluster",
     "commit_checkpoint",
@@ -71,4 +74,6 @@ __all__ = [
     "program",
     "set_default_cluster",
     "sql",
+    "starter_job",
+    "train",
 ]

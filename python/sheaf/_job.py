@@ -25,6 +25,7 @@ from ._frames import (
     category_columns,
     is_frame,
     is_location,
+    is_pandas,
     is_text,
     read_stream,
     to_table,
@@ -37,9 +38,9 @@ from ._program import CheckFailedError, SheafError, call, call_json
 from ._progress_bar import ProgressBar
 from ._registry import select_registry
 from ._results import AttributeDict, Metrics, save_page, slices, trials
-from ._user_code import is_python_table, list_code_folders, prepare_saved_folder, ship_code
+from ._user_code import is_python_table, list_code_folders, map_values, prepare_saved_folder, ship_code
 from ._versions import VersionedPickle
-from ._yaml import literal, write
+from ._yaml import literal, write, write_scalar
 from .sections import JobSections
 
 if TYPE_CHECKING:
@@ -101,6 +102,9 @@ class Job(VersionedPickle):
     _caller = "sheaf.Job({section}=...)"
     """How error messages refer to a section that was passed from Python."""
 
+    _template = ""
+    """The text of a starter job, with `<frame NAME>` for each frame. Unchanged settings keep its comments."""
+
     def __init__(
         self,
         file: str | os.PathLike[str] | Mapping[str, Any] | None = None,
@@ -151,10 +155,60 @@ class Job(VersionedPickle):
         """Calls `close`. This is its former name."""
         self.close()
 
+    @property
+    def sections(self) -> dict[str, Any]:
+        """The sections other than `tables`, by name. Changing this dict changes the job."""
+        if self._file is not None:
+            raise ValueError(f"the sections of this job are in {self._file}; read or edit that file instead")
+        return self._sections
+
+    def replace(self, *, tables: Tables | None = None, **sections: Unpack[JobSections]) -> Job:
+        """Returns a copy of the job with other sections or tables. It reads the same copies of the other frames.
+
+        Parameters
+        ----------
+        tables
+            Tables to add or replace, by name. A DataFrame or a path keeps the options of the table that it replaces.
+        **sections
+            The new sections, or `None` to remove one. `columns` replaces only the roles that it has.
+
+        Raises
+        ------
+        ValueError
+            If sections are passed, and the job was loaded from a job file.
+
+        Examples
+        --------
+        >>> job.replace(train=RandomForest(task="binary"), columns=Columns(ignore=["zip"])).run()
+        """
+        merged: dict[str, Any] = {**(self.sections if sections else self._sections), **sections}
+        if sections.get("columns"):
+            merged["columns"] = {**(self._sections.get("columns") or {}), **merged["columns"]}
+        kept = {name: section for name, section in merged.items() if section is not None}
+
+        new_tables = dict(tables or {})
+        for name, table in new_tables.items():
+            earlier = self._tables.get(name)
+            path = earlier.get("path") if isinstance(earlier, Mapping) else None
+            if all(is_location(one) or is_frame(one) for one in (path, table)):
+                new_tables[name] = {**self._tables[name], "path": table}
+
+        job = Job(self._file, tables=self._tables | new_tables, **map_values(kept, lambda value: value))
+        job._template = self._template
+        for name in self._frames.keys() - new_tables.keys():
+            frame = self._split(name)[0]
+            if name not in job._tables or job._split(name)[0] is not frame:
+                continue
+            # A copy has the levels of the index that its job mentions.
+            levels = [str(level) for level in frame.index.names if level is not None] if is_pandas(frame) else []
+            if all(job._mentions(level) == self._mentions(level) for level in levels):
+                job._frames[name], job._categories[name] = self._frames[name], self._categories[name]
+        return job
+
     def to_yaml(self) -> str:
         """Returns the job as YAML. Each DataFrame appears as the path of its temporary file."""
         document = self._document({name: self._table_entry(name) for name in self._tables})
-        return write(ship_code(document, self._make_code_folder))
+        return self._write(ship_code(document, self._make_code_folder))
 
     def save(self, path: str | os.PathLike[str]) -> Path:
         """Saves the job as a job file that trains the same model, and returns its path.
@@ -204,7 +258,7 @@ class Job(VersionedPickle):
         document = ship_code(self._document(entries), make_code_folder)
         if (document.get("python") or {}).get("code") == str(code):
             document["python"]["code"] = code.name
-        target.write_text(write(document), encoding="utf-8")
+        target.write_text(self._write(document), encoding="utf-8")
         return target
 
     def prepared(
@@ -312,6 +366,14 @@ class Job(VersionedPickle):
         finally:
             bar.close()
         return Run(result["job"], cluster, result)
+
+    def _write(self, document: Mapping[str, Any]) -> str:
+        """Returns the text of the job file for the user."""
+        template = self._template
+        for name, entry in document["tables"].items():
+            path = entry.get("path") if isinstance(entry, Mapping) else entry
+            template = template.replace(f"<frame {name}>", write_scalar(path))
+        return write(document, template)
 
     def _head(self, stage: str, limit: int, changes: Mapping[str, Any] | None, cluster: Cluster) -> pa.Table:
         arguments, folders = self._arguments(changes, cluster, tables=False)
@@ -484,7 +546,7 @@ class Job(VersionedPickle):
     def _split(self, name: str) -> tuple[Any, dict[str, Any]]:
         """Splits a table such as `{"path": frame, "time": "sent"}` into its DataFrame, if any, and other options."""
         table = self._tables[name]
-        if isinstance(table, Mapping) and is_frame(table.get("path")):
+        if _has_frame_as_path(table):
             return table["path"], {key: value for key, value in table.items() if key != "path"}
         return (table if _is_frame(table) else None), {}
 
@@ -628,6 +690,10 @@ def _choose_saved_path(job_file: Path, ending: str, in_use: list[Path]) -> Path:
     if path != usual:
         warnings.warn(f"{usual} is in use or belongs to something else, so the job gets {path.name}", stacklevel=3)
     return path
+
+
+def _has_frame_as_path(table: Any) -> bool:
+    return isinstance(table, Mapping) and is_frame(table.get("path"))
 
 
 def _is_frame(table: Any) -> bool:

@@ -35,7 +35,7 @@ def ship_code(document: Mapping[str, Any], make_folder: Callable[[], Path]) -> d
 
     If there is source to ship, it is written to a folder from `make_folder`, with a copy of the job's `python.code`.
     """
-    job: dict[str, Any] = _map_values(document, lambda value: value)
+    job: dict[str, Any] = map_values(document, lambda value: value)
     for section, key in _find_path_settings(job):
         section[key] = os.path.abspath(section[key])
     settings = job.get("python") or {}
@@ -45,7 +45,7 @@ def ship_code(document: Mapping[str, Any], make_folder: Callable[[], Path]) -> d
         job["functions"] = {name: _declare_function(name, entry) for name, entry in job["functions"].items()}
     code = Path(settings["code"]) if settings.get("code") else None
     modules: dict[str, str] = {}
-    job |= _map_values(job, lambda value: _refer_to(value, code, modules) if callable(value) else value)
+    job |= map_values(job, lambda value: _refer_to(value, code, modules) if callable(value) else value)
     if modules:
         if code is not None and not code.exists():
             raise InvalidJob(f"`python.code` does not exist: {code}")
@@ -72,11 +72,11 @@ def list_code_folders(job: Mapping[str, Any]) -> list[Path]:
     return [path if path.is_dir() else path.parent for path in paths if path.exists()]
 
 
-def _map_values(value: Any, convert: Callable[[Any], Any]) -> Any:
+def map_values(value: Any, convert: Callable[[Any], Any]) -> Any:
     """Copies nested mappings and lists, and converts their other values."""
     if isinstance(value, Mapping):
-        return {key: _map_values(child, convert) for key, child in value.items()}
-    return [_map_values(item, convert) for item in value] if isinstance(value, (list, tuple)) else convert(value)
+        return {key: map_values(child, convert) for key, child in value.items()}
+    return [map_values(item, convert) for item in value] if isinstance(value, (list, tuple)) else convert(value)
 
 
 def _find_path_settings(job: Mapping[str, Any]) -> list[tuple[dict[str, Any], str]]:

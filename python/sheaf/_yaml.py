@@ -1,4 +1,7 @@
-"""A minimal YAML writer for job files. It supports mappings, lists, strings, numbers and booleans."""
+"""A minimal YAML writer for job files, and a reader for those that `sheaf init` prints.
+
+The writer supports mappings, lists, strings, numbers and booleans.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +18,40 @@ _RESERVED_WORDS = {"true", "false", "yes", "no", "on", "off", "null", "none", "y
 
 _WIDTH = 100
 
+_CORE_SCHEMA = {"null": "null|", "bool": "true|false", "int": r"-?[0-9]+", "float": r"-?[0-9]+(\.[0-9]+)?(e-?[0-9]+)?"}
+"""The types of unquoted values. PyYAML's own rules are those of YAML 1.1, in which `1e-3` is a string."""
 
-def write(value: Mapping[str, Any]) -> str:
-    """Returns a job as YAML text."""
-    return "".join(_block(value, 0))
+
+def write(value: Mapping[str, Any], template: str = "") -> str:
+    """Returns a job as YAML text. A setting that is the same in `template` keeps its layout and comments."""
+    return _rewrite(value, template, 0)
+
+
+def _rewrite(value: Mapping[str, Any], template: str, depth: int) -> str:
+    # Each key of this depth starts a block, which includes the comments that follow it.
+    text, *blocks = re.split(rf"^(?={'  ' * depth}[^\s#-])", template, flags=re.MULTILINE)
+    originals = {name: (original, block) for block in blocks for name, original in read(block).items()}
+    for name, child in value.items():
+        original, block = originals.get(name, (None, ""))
+        first_line, _, body = block.partition("\n")
+        if block and _flow(original) == _flow(child):
+            text += block
+        elif first_line.endswith(":") and isinstance(original, Mapping) and isinstance(child, Mapping) and child:
+            text += f"{first_line}\n{_rewrite(child, body, depth + 1)}"
+        else:
+            text += "".join(_block({name: child}, depth))
+    return text
+
+
+def read(text: str) -> dict[str, Any]:
+    """Returns the settings in a job that `sheaf init` has printed, or in a part of it."""
+    import yaml
+
+    loader: Any = type("Loader", (yaml.SafeLoader,), {"yaml_implicit_resolvers": {}})
+    for kind, pattern in _CORE_SCHEMA.items():
+        loader.add_implicit_resolver(f"tag:yaml.org,2002:{kind}", re.compile(rf"(?:{pattern})\Z"), None)
+    sections: dict[str, Any] = yaml.load(text, loader)
+    return sections
 
 
 def literal(value: Any) -> Any:
@@ -29,7 +62,7 @@ def literal(value: Any) -> Any:
 def _block(value: Mapping[str, Any], depth: int) -> list[str]:
     lines = []
     for name, child in value.items():
-        lines.append(f"{'  ' * depth}{_scalar(str(name))}:{_block_value(child, depth)}")
+        lines.append(f"{'  ' * depth}{write_scalar(str(name))}:{_block_value(child, depth)}")
     return lines
 
 
@@ -51,13 +84,14 @@ def _block_value(value: Any, depth: int) -> str:
 
 def _flow(value: Any) -> str:
     if isinstance(value, Mapping):
-        return "{" + ", ".join(f"{_scalar(str(name))}: {_flow(child)}" for name, child in value.items()) + "}"
+        return "{" + ", ".join(f"{write_scalar(str(name))}: {_flow(child)}" for name, child in value.items()) + "}"
     if isinstance(value, (list, tuple)):
         return "[" + ", ".join(_flow(item) for item in value) + "]"
-    return _scalar(value)
+    return write_scalar(value)
 
 
-def _scalar(value: Any) -> str:
+def write_scalar(value: Any) -> str:
+    """Returns one value as YAML text."""
     if isinstance(value, os.PathLike):
         value = os.fspath(value)
     if isinstance(value, str):

@@ -337,6 +337,16 @@ class Remote(unittest.TestCase):
         actions = ["model_imported", "model_promoted", "model_promoted", "model_rolled_back"]
         self.assertEqual([(one["user"], one["action"]) for one in records], [("rita", action) for action in actions])
 
+    def test_a_starter_job_is_trained_and_reproduced_in_full_tier(self):
+        model = sheaf.train(self.rows, target="y", name="starter", train=LogisticRegression(l2=0), on=self.cluster)
+        self.assertIs(model.cluster, self.cluster)
+        self.assertEqual(self.ask("models show starter@1")["sha256"], model.record["sha256"])
+        self.assertEqual(model.job.run(quiet=True).result.model.sha256, model.record["sha256"])
+        model.job.close()
+        # The cluster has kept the upload.
+        self.assertTrue(model.reproduce().same)
+        self.assertTrue(model.reproduce(data=self.rows).same)
+
     def test_estimators_and_searches_use_the_default_cluster_in_full_tier(self):
         sheaf.set_default_cluster(self.cluster)
         self.addCleanup(sheaf.set_default_cluster, None)
