@@ -69,7 +69,9 @@ def _block(value: Mapping[str, Any], depth: int) -> list[str]:
 def _block_value(value: Any, depth: int) -> str:
     """Formats the value that follows a colon or a dash, including its final newline."""
     indent = "  " * (depth + 1)
-    if isinstance(value, str) and "\n" in value and not value.startswith((" ", "\n")) and "\t" not in value:
+    # A block has no escapes, and its reader would take a carriage return for the end of a line.
+    is_printable = isinstance(value, str) and value.replace("\n", "").isprintable()
+    if is_printable and "\n" in value and not value.startswith((" ", "\n")):
         chomping = "" if value.endswith("\n") else "-"
         lines = value.removesuffix("\n").split("\n")
         if lines[-1]:
