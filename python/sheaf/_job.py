@@ -33,6 +33,7 @@ from ._frames import (
 from ._job_estimators import replace_estimators
 from ._job_frames import discard_frame, find_frame_hash, restore_integer_categories, write_hashed_frame
 from ._job_paths import list_params, resolve_paths
+from ._lazy_frames import compile_prepare
 from ._model import Model
 from ._program import CheckFailedError, SheafError, call, call_json
 from ._progress_bar import ProgressBar
@@ -126,6 +127,7 @@ class Job(VersionedPickle):
                 )
         self._sections: dict[str, Any] = {**given, **sections}
         self._tables = dict(self._sections.pop("tables", None) or {}) | dict(tables or {})
+        self._sections, self._tables = compile_prepare(self._sections, self._tables)
         self._frames: dict[str, Path] = {}
         self._categories: dict[str, set[str]] = {}
         self._path_names: dict[str, str] = {}
@@ -394,6 +396,7 @@ class Job(VersionedPickle):
         folders: list[Path | str] = [Path(path) for path in _local_paths(entries)]
         if cluster.is_local:
             folders = [*_folders(entries), *self._list_buckets(entries, changes)]
+            folders += _folders({"warehouse": (self._sections.get("catalog") or {}).get("warehouse")})
         if self._file is not None:
             arguments = [str(self._file), *_set_options(changes), *_table_options(entries, tables)]
             if tables:

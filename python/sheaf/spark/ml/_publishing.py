@@ -18,9 +18,9 @@ from ..._model import _import_file
 from ..._registry import select_registry
 from .._errors import UnsupportedError
 from .._frame import Frame, SortKey
+from .._prepare import renumber
 from .._settings import DEFAULT_SETTINGS
 from .._steps import Step, new_id, render
-from .._syntax import split_at_words
 from .._text import quote
 from .._types import type_sql
 from ._classifier import Classifier
@@ -85,17 +85,6 @@ def _apply_sql(stage: Operator, frame: Frame, source: Frame) -> Frame:
     return replace(frame, columns=tuple(replace(column, type=kind) for column, kind in typed))
 
 
-def _renumber(sql: str) -> str:
-    """Numbers the generated names from zero, so that publishing the same pipeline again adds no version."""
-    numbers: dict[str, int] = {}
-    pieces = split_at_words(sql)
-    for at in range(1, len(pieces), 2):
-        prefix = pieces[at].rstrip("0123456789")
-        if prefix in ("__c", "__step_") and prefix != pieces[at]:
-            pieces[at] = f"{prefix}{numbers.setdefault(pieces[at], len(numbers))}"
-    return "".join(pieces)
-
-
 def _list_inputs(
     op: Operator, model: TrainedModel | SparkLearner, frame: Frame
 ) -> tuple[StoredModel, Frame, dict[str, str]]:
@@ -126,7 +115,7 @@ def _write_query(op: Operator, frame: Frame, values: Mapping[str, str]) -> str:
         raise UnsupportedError("publishing a pipeline of more than 1 MiB of SQL", "use fewer labels or terms")
     # This is the stored form of `SqlQuery`. An older model server would take the hint for a comment.
     has_hint = any(step.settings != DEFAULT_SETTINGS for step in query.steps)
-    return ("SESSION_HINT_NEEDS_A_NEWER_RELEASE " if has_hint else "") + _renumber(query.sql)
+    return ("SESSION_HINT_NEEDS_A_NEWER_RELEASE " if has_hint else "") + renumber(query.sql)
 
 
 def publish_stages(name: str, rows: Frame, stages: Sequence[tuple[Operator, Model | None]], key: Sequence[str]) -> str:
