@@ -27,6 +27,7 @@ SECTIONS = {
     "Training scripts": ["dataset", "commit_checkpoint"],
     "Clusters": ["cluster", "set_default_cluster", "Cluster", "_cluster.Session", "program"],
     "PySpark": ["spark.session", "spark.ml.publish"],
+    "Ibis": ["ibis.connect", "ibis.Backend"],
     "MLflow": ["mlflow.log", "mlflow.LoggedRun"],
     "Exceptions": [
         "SheafError",

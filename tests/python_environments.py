@@ -28,7 +28,7 @@ PACKAGES = {
     "notebook": (
         "pyarrow pandas polars scikit-learn pyyaml lightgbm fairlearn mlflow nbclient jsonschema ipykernel maturin "
         f"deltalake duckdb onnxruntime skl2onnx tokenizers statsmodels clarabel lifelines openpyxl xlwt {XGBOOST} "
-        "pyspark-client"
+        "pyspark-client ibis-framework[duckdb]"
     ),
     # What `sheaf-ml[spark]` installs, and another reader for the files that it writes.
     "connect": "pyspark-client duckdb",
@@ -64,6 +64,7 @@ CONDA_PACKAGES = {
 }
 IMPORT_NAMES = {
     "grpcio-status": "grpc_status",
+    "ibis-framework[duckdb]": "ibis",
     "pyspark-client": "pyspark",
     **{f"pyspark-client=={version}": "pyspark" for version in OLDER_CLIENTS.values()},
     "scikit-learn": "sklearn",

@@ -79,6 +79,8 @@ class Job(VersionedPickle):
     A named pandas index becomes a column if the job mentions its name. Integer columns of the pandas type `category`
     are added to `columns.categorical`. Without a job file, relative paths start at the working directory.
 
+    `prepare` can be an Ibis table or a PySpark DataFrame, which the job translates to SQL and to its `tables`.
+
     A function or a class can be passed wherever a job file has `module:name`, as in `functions={"phone": phone}`. Its
     source is shipped with the imports and the definitions that it uses. It must not capture other variables.
 

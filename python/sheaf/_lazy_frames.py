@@ -22,7 +22,13 @@ def compile_prepare(sections: Mapping[str, Any], tables: Mapping[str, Any]) -> t
     options = {name: table for name, table in tables.items() if isinstance(table, Mapping) and "path" in table}
     sources = {name: options[name]["path"] if name in options else table for name, table in tables.items()}
     is_spark_dialect = sections.get("dialect") == "spark"
-    if library == "pyspark":
+    if library == "ibis":
+        from .ibis._prepare import compile_expression
+
+        if is_spark_dialect:
+            raise reject_frame("Ibis writes the default dialect", "remove `dialect`, or use `SET dialect = spark;`")
+        sql, inputs = compile_expression(frame, sources)
+    elif library == "pyspark":
         from .spark._prepare import compile_frame
 
         sql, inputs, catalog = compile_frame(frame, sources)
