@@ -81,8 +81,8 @@ class dataset:
         Whether to leave out the rows that do not fill a batch in every process. Otherwise, up to n - 1 rows are
         repeated, so that all processes take the same number of steps.
     shard
-        Whether to divide the rows among the processes, which is the default. Pass `False` for the `Trainer` and
-        Accelerate, which do that themselves.
+        Whether to divide the rows among the processes, which is the default. Pass `False` for the `Trainer`,
+        Accelerate and TensorFlow's strategies, which do that themselves.
     """
 
     def __init__(
@@ -110,6 +110,8 @@ class dataset:
         self._shard = shard
         self._rank = 0 if shard is False else int(os.environ["RANK"])
         self._processes = 1 if shard is False else int(os.environ["WORLD_SIZE"])
+        if not self._count_steps():
+            raise ValueError(f"`drop_last` leaves no batch of the {self._row_count} rows; reduce `batch_size`")
         self._position: Any = [0, 0]
         if torch := sys.modules.get("torch"):
             # The persistent workers of a DataLoader must see the next epoch too.
@@ -155,15 +157,17 @@ class dataset:
         worker = data.get_worker_info() if data else None
         offset, stride = (worker.id, worker.num_workers) if worker else (0, 1)
         items = self._read(int(self._position[0]), range(int(self._position[1]) + offset, self._count_steps(), stride))
-        return map(self._transform, items) if self._transform else items
+        yield from map(self._transform, items) if self._transform else items
 
     def _check_sharding(self) -> None:
         """Rejects the default where rows would be divided twice, which would silently skip most of them."""
         accelerate = sys.modules.get("accelerate.state")
-        if self._shard is None and self._processes > 1 and accelerate and accelerate.is_initialized():
+        uses_tensorflow = "tensorflow" in sys.modules and "torch" not in sys.modules
+        may_divide = uses_tensorflow or (accelerate and accelerate.is_initialized())
+        if self._shard is None and self._processes > 1 and may_divide:
             raise ValueError(
-                "Accelerate and the Trainer divide the rows of a loader among the processes themselves; pass "
-                "`shard=False` to `sheaf.dataset`, or `shard=True` if they do not prepare this loader"
+                "Accelerate, the Trainer and TensorFlow's strategies divide the rows among the processes themselves; "
+                "pass `shard=False` to `sheaf.dataset`, or `shard=True` if they do not distribute this one"
             )
 
     def _read(self, epoch: int, steps: range) -> Iterator[dict[str, Any]]:
@@ -277,11 +281,13 @@ def _convert_to_values(column: pa.Array) -> list[Any]:
     import numpy as np
     import pyarrow as pa
 
-    if not pa.types.is_list(column.type) or column.null_count or not _is_numeric(column.flatten()):
+    if not pa.types.is_list(column.type) or not _is_numeric(column.flatten()):
         values: list[Any] = column.to_pylist()
         return values
-    offsets = column.offsets.to_numpy()
-    return list(np.split(column.flatten().to_numpy(zero_copy_only=False, writable=True), offsets[1:-1] - offsets[0]))
+    lengths = column.value_lengths()
+    items = column.flatten().to_numpy(zero_copy_only=False, writable=True)
+    lists = np.split(items, np.cumsum(lengths.fill_null(0).to_numpy())[:-1])
+    return [None if length is None else row for length, row in zip(lengths.to_pylist(), lists, strict=True)]
 
 
 def _convert_to_array(column: pa.Array) -> Any:

@@ -26,6 +26,11 @@ SUMS = """
         Path(f"checkpoints/step-{step:02}/rank-{RANK}.json").write_text(json.dumps([step, total]))
         if RANK == 0:
             shutil.rmtree(f"checkpoints/step-{step - 2:02}", ignore_errors=True)
+        # One file of the output is complete before the fault. The other node has a stale copy of the second after it.
+        if step in (1, 7) and RANK == 1:
+            save("latest", step)
+        if step == 2 and RANK == 0:
+            save("best", step)
         sheaf.commit_checkpoint()
         if step == 5 and RANK == 1:
             fault_gate.wait()
@@ -64,11 +69,15 @@ class Variables(ScriptCase):
 
     def test_mistakes_are_named(self):
         lone_commit = "sheaf.commit_checkpoint() if RANK == 0 else None"
+        (self.directory / "rows.csv").write_text("id\n1\n")
+        two_tables = {"tables": {"a": "rows.csv", "b": "rows.csv"}}
         for source, script, sections, message in [
             ("1 / (1 - RANK); time.sleep(100)", {"processes": 2}, {}, r"(?s)rank 1.*line \d+.*ZeroDivisionError"),
             (lone_commit, {"processes": 2}, {}, "every process must call it"),
             (lone_commit, {"processes": 2, "processes_per_node": 1}, {}, "every process must call it"),
             ("sheaf.dataset('rows')", {}, {}, "add `rows` to `script.tables`"),
+            ("sheaf.dataset()", {"tables": ["a", "b"]}, two_tables, "name one of its tables: a, b"),
+            ("sheaf.dataset('a', batch_size=9, drop_last=True)", {"tables": "a"}, two_tables, "leaves no batch"),
             ("Path('net.pt').touch()", {}, {"publish": {}}, "(?s)has created: net.pt.*no file to `output`"),
             ("", {"processes": 3}, {}, "room for 2 of its processes"),
             ("", {"file": "absent.py"}, {}, "absent.py.* not in `python.code`"),
@@ -137,7 +146,7 @@ class Rows(ScriptCase):
             "text": ["ä", None, ""],
             "data": [b"\xff", b"", None],
         }
-        columns |= {"pixels": [[0.5, 1.0]] * 3, "tokens": [[1], [], [2, 3]]}
+        columns |= {"pixels": [[0.5, 1.0]] * 3, "tokens": [[1], [], [2, 3]], "gaps": [[1], None, [2]]}
         deltalake.write_deltalake(self.directory / "lake", pa.table({"id": [0]}))
         deltalake.write_deltalake(self.directory / "lake", pa.table(columns), mode="overwrite", schema_mode="overwrite")
         source = """
@@ -207,7 +216,7 @@ class Faults(ScriptCase):
         log = cluster.run(f"jobs logs {job}").stdout
         self.assertEqual(re.findall(r"\[rank \d\] first step (\d+) with (\d+)", log)[-2:], [("5", "4")] * 2, log)
         expected = self.read_output(json.loads(self.sheaf("run tuned.yaml --threads 2 -o json").stdout)["job"])
-        self.assertEqual(expected["total-1"][1], ["step-07", "step-08"])
+        self.assertEqual((expected["total-1"][1], expected["best"], expected["latest"]), (["step-07", "step-08"], 2, 7))
         self.assertEqual(self.read_output(job, cluster), expected)
 
     def test_a_gang_continues_from_its_checkpoint_after_a_lost_worker(self):

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
@@ -92,3 +93,25 @@ class Torch(ScriptCase):
         found = self.run_script(source, self.sections)
         self.assertEqual([found["fork"], found["spawn"], found["rows"]], [found["main"]] * 2 + [found["main"][0]])
         self.assertNotEqual(*found["main"])
+
+    def test_the_guides_lightning_loop_keeps_the_order_of_each_epoch_through_a_restart_in_full_tier(self):
+        guide = (Path(__file__).parents[2] / "docs/guides/training-scripts.md").read_text()
+        example = guide.split("## Lightning")[1].split("```python\n")[1].split("```")[0]
+        methods = """def __init__(self):
+        super().__init__()
+        self.line = torch.nn.Linear(4, 1)
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), lr=0.1)
+
+    def training_step(self, batch, index):
+        assert self.current_epoch == 0 or os.environ["TORCHELASTIC_RESTART_COUNT"] != "0", "a passing fault"
+        if index == 0:
+            expected = sheaf.dataset(batch_size=32)
+            expected.set_epoch(self.current_epoch)
+            save(f"{RANK}-{self.current_epoch}", batch["id"].tolist() == next(iter(expected))["id"].tolist())
+        return torch.nn.functional.mse_loss(self.line(batch["x"])[:, 0], batch["y"])
+"""
+        source = "import lightning, torch\nfrom torch.utils.data import DataLoader\n" + example.replace("...", methods)
+        found = self.run_script(source, self.sections, "--workers 2 --threads 1", processes=2, restarts=1)
+        self.assertEqual(found, {f"{rank}-{epoch}": True for rank in range(2) for epoch in range(3)})

@@ -316,7 +316,8 @@ fn column_specs(schema: &SchemaRef) -> Vec<ColumnSpec> {
 fn warnings(job: &Job, query: &PlannedQuery, is_materialized: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let is_read = |name: &String| query.tables.contains(name) || job.checks.iter().any(|check| checks::may_read(check, name));
-    for table in job.tables.iter().filter(|t| t.sql.is_none() && !is_read(&t.name)) {
+    let has_other_queries = job.script.as_ref().is_some_and(|script| !script.tables.is_empty());
+    for table in job.tables.iter().filter(|t| t.sql.is_none() && !is_read(&t.name) && !has_other_queries) {
         warnings.push(format!("tables.{}: the query does not read this table", table.name));
     }
     let splits_by_row = job.split.is_some() && job.columns.query.is_none();

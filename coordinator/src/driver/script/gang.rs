@@ -102,7 +102,7 @@ pub(super) async fn run(
 
         let commits_before = checkpoints.count;
         let cause = match run_attempt(driver, &mut gang, (token, &nodes), &mut checkpoints, &request).await? {
-            AttemptEnd::Finished(output) => return Ok(output),
+            AttemptEnd::Finished(files) => return Ok(files.select_output(script)),
             AttemptEnd::Failed(error) if failures == script.restarts => return Err(error),
             AttemptEnd::Failed(error) => {
                 failures += 1;
@@ -222,7 +222,7 @@ async fn run_attempt(
     }
 
     if outputs.len() == nodes.len() {
-        let mut output = StoredFolder::default();
+        let mut output = checkpoints.folder.clone();
         output.apply(outputs.into_values().collect());
         output.check_names()?;
         return Ok(AttemptEnd::Finished(output));

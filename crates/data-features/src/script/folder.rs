@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_errors::{ExecutionError, ExecutionErrorKind};
 use sheaf_job_spec::Job;
+use sheaf_job_spec::script::ScriptSpec;
 use sheaf_numeric::canonical_json;
 
 /// A file of a stored folder.
@@ -28,7 +29,7 @@ pub struct StoredFolder(pub BTreeMap<String, StoredFile>);
 /// The record of a committed checkpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredCheckpoint {
-    /// The files.
+    /// The checkpoints and the output so far, by their paths in the working directory.
     pub folder: StoredFolder,
 }
 
@@ -49,6 +50,17 @@ impl StoredFolder {
         for node in changes.into_iter().rev() {
             self.0.extend(node.written.0);
         }
+    }
+
+    /// Returns the output of a script whose working directory this is. A single file keeps its name.
+    pub fn select_output(self, script: &ScriptSpec) -> Self {
+        let select = |(name, file): (String, StoredFile)| {
+            let path = Path::new(&name);
+            let inner = path.strip_prefix(&script.output).ok().filter(|_| !path.starts_with(&script.checkpoints))?;
+            let inner = if inner.as_os_str().is_empty() { path.file_name()? } else { inner.as_os_str() };
+            Some((inner.to_str()?.to_owned(), file))
+        };
+        Self(self.0.into_iter().filter_map(select).collect())
     }
 
     /// Returns the hashes of all parts.

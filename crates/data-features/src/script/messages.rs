@@ -73,7 +73,7 @@ pub enum NodeReport {
     Ready(Vec<u16>),
     /// All its processes have asked for a checkpoint, and the parts of these changes are stored.
     Checkpoint(FolderChanges),
-    /// Its processes have ended, with this output.
+    /// Its processes have ended, with these changes of the output since the last checkpoint.
     Ended(Result<FolderChanges, ExecutionError>),
     /// Its processes were stopped.
     Stopped,

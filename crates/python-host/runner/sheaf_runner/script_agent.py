@@ -76,12 +76,12 @@ class _Process:
 
     def _print(self, line: bytes) -> None:
         # The worker needs the blank lines too, with which a progress bar is erased.
-        is_blank = not re.sub(rb"\x1b\[[0-9;?]*[A-Za-z]", b"", line).strip()
-        prefix = b"" if is_blank else b"[rank %d] " % self.rank
+        text = re.sub(rb"\x1b\[[0-9;?]*[A-Za-z]", b"", line).rstrip()
+        prefix = b"[rank %d] " % self.rank if text else b""
         # A pipe keeps a write of this size apart from those of the other ranks.
         os.write(2, prefix + line)
-        if line.endswith(b"\n") and not is_blank:
-            self._tail.append(line.rstrip())
+        if line.endswith(b"\n") and text:
+            self._tail.append(text)
 
     def wait(self) -> str | None:
         """Waits for the end, and returns the report of a failure."""
@@ -110,8 +110,16 @@ class _BlockReader:
         if name not in names:
             fix = f"add `{name}` to `script.tables`" if name else "add `tables` or `prepare` to the job"
             raise ValueError(f"the job has not prepared these rows; {fix}")
-        shards = self._plan["tables"][names.index(name)]["shards"]
+        found = self._plan["tables"][names.index(name)]
+        is_last_table = any(
+            table["name"] and table["directory"] == found["directory"] for table in self._plan["tables"]
+        )
+        if name is None and is_last_table and len(names) > 2:
+            raise ValueError(f"the job has no `prepare`, so name one of its tables: {', '.join(names[1:])}")
+        shards = found["shards"]
         index = {
+            # Libraries that cache by the pickled dataset must tell the rows of two jobs apart.
+            "location": found["directory"],
             "table": names.index(name),
             "seed": self._plan["seed"],
             "rows": [rows for shard in shards for rows in shard["rows"]],
@@ -141,9 +149,9 @@ class _Node:
         self._number: int = request.arguments["node"]
         self._size: int = self._script["processes"] // self._start["nodes"]
         self._directory = request.bundles[-1] / "script"
-        checkpoints = self._directory / self._script["checkpoints"]
-        self._checkpoints = SyncedFolder(checkpoints, request.call_host)
-        self._output = SyncedFolder(self._directory / self._script["output"], request.call_host, checkpoints)
+        self._files = SyncedFolder(
+            self._directory, self._script["checkpoints"], self._script["output"], request.call_host
+        )
         self._blocks = _BlockReader(request)
         self._password = secrets.token_hex(16)
         self._events: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
@@ -153,7 +161,7 @@ class _Node:
 
     def run(self) -> dict[str, Any]:
         self._create_directory()
-        self._checkpoints.restore(self._request.arguments["checkpoint"])
+        self._files.restore(self._request.arguments["checkpoint"])
         nodes = self._exchange_ports()
         for host, ports in nodes[self._number + 1 :][:1]:
             _check_route(host, ports[0])
@@ -294,14 +302,14 @@ class _Node:
             if len(self._running) < self._size or time.monotonic() > self._commit_deadline:
                 raise _describe_lone_commit(min(self._committing))
             return
-        changes = self._checkpoints.store_changes("write_checkpoint")
-        self._checkpoints.remove(self._report({"checkpoint": changes}, "committed"), changes["written"])
+        changes = self._files.store_changes(is_final=False)
+        self._files.remove(self._report({"checkpoint": changes}, "committed"), changes["written"])
         while self._committing:
             self._committing.popitem()[1].put([])
 
     def _store_output(self) -> dict[str, Any]:
-        changes = self._output.store_changes("write_output")
-        if self._number == 0 and not changes["written"]:
+        changes = self._files.store_changes(is_final=True)
+        if self._number == 0 and not self._files.has_output():
             created = set(os.listdir(self._directory)) - set(os.listdir(self._request.code)) - {"__pycache__"}
             names = ", ".join(sorted(created)[:20]) or "nothing"
             print(f"`{self._script['output']}` has no files; the script has created: {names}")

@@ -23,32 +23,31 @@ _MAX_FILES = 100_000
 
 
 class SyncedFolder:
-    """One node's copy of a folder, with the state that it had when it was last stored or restored."""
+    """One node's checkpoints and output, by their paths in its working directory, as last stored or restored."""
 
-    def __init__(self, root: Path, call_host: HostCall, excluded: Path | None = None) -> None:
+    def __init__(self, root: Path, checkpoints: str, output: str, call_host: HostCall) -> None:
         self._root = root
+        self._checkpoints = checkpoints
+        self._output = output
         self._call_host = call_host
-        self._excluded = excluded
         self._synced: dict[str, tuple[int, ...]] = {}
-
-    def _locate(self, name: str) -> Path:
-        return self._root if self._root.is_file() else self._root / name
 
     def _walk(self) -> Iterator[tuple[str, Path]]:
         def fail(error: OSError) -> None:
             raise error
 
-        if self._root.is_file():
-            yield self._root.name, self._root
-        for parent, folders, files in os.walk(self._root, onerror=fail) if self._root.is_dir() else []:
-            links = [name for name in folders if Path(parent, name).is_symlink()]
-            folders[:] = [name for name in folders if Path(parent, name) != self._excluded]
-            for path in (Path(parent, name) for name in files + links):
-                name = path.relative_to(self._root).as_posix()
-                if path.is_file() and name.encode(errors="ignore").decode() == name:
-                    yield name, path
-                elif path != self._excluded:
-                    print(f"{name!r} in `{self._root.name}` is not stored: it is no file, or its name is not UTF-8")
+        tops = [self._root / self._checkpoints, self._root / self._output]
+        paths = {top for top in tops if top.is_file()}
+        for top in filter(Path.is_dir, tops):
+            for parent, folders, files in os.walk(top, onerror=fail):
+                links = [name for name in folders if Path(parent, name).is_symlink()]
+                paths.update(Path(parent, name) for name in files + links)
+        for path in sorted(paths):
+            name = path.relative_to(self._root).as_posix()
+            if path.is_file() and name.encode(errors="ignore").decode() == name:
+                yield name, path
+            else:
+                print(f"{name!r} is not stored: it is no file, or its name is not UTF-8")
 
     def _scan(self) -> dict[str, tuple[int, ...]]:
         """Returns the version of each file."""
@@ -57,7 +56,7 @@ class SyncedFolder:
             status = path.stat()
             versions[name] = (status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
             if len(versions) > _MAX_FILES:
-                raise UserError(f"`{self._root.name}` has more than {_MAX_FILES} files; put them into archives")
+                raise UserError(f"the checkpoints and the output have more than {_MAX_FILES} files; use archives")
         return versions
 
     def restore(self, files: dict[str, Any]) -> None:
@@ -72,14 +71,15 @@ class SyncedFolder:
                 stream.writelines(next(parts) for _ in file["parts"])
         self._synced = self._scan()
 
-    def store_changes(self, request: str) -> dict[str, Any]:
-        """Stores the new and the modified files with this request, and returns the changes."""
-        if request == "write_checkpoint" and self._root.is_file():
-            raise UserError(f"`script.checkpoints` must be a folder, but `{self._root.name}` is a file")
+    def store_changes(self, is_final: bool) -> dict[str, Any]:
+        """Stores the files that have changed, or finally all those of the output. Returns the changes."""
         versions = self._scan()
         changed = [name for name, version in versions.items() if self._synced.get(name) != version]
-        written: dict[str, Any] = {name: {"bytes": 0, "parts": []} for name in changed}
-        for batch in self._read_parts(changed):
+        # The parts of a checkpoint are deleted with the job, so the model needs its own.
+        stored = list(filter(self._is_output, versions)) if is_final else changed
+        written: dict[str, Any] = {name: {"bytes": 0, "parts": []} for name in stored}
+        request = "write_output" if is_final else "write_checkpoint"
+        for batch in self._read_parts(stored):
             hashes = self._call_host(request, *(part for _, part in batch))
             for (name, part), digest in zip(batch, hashes, strict=True):
                 written[name]["bytes"] += len(part)
@@ -87,13 +87,21 @@ class SyncedFolder:
 
         removed = {self._find_removed_ancestor(name) for name in self._synced.keys() - versions.keys()}
         self._synced = versions
-        return {"written": written, "removed": sorted(removed)}
+        return {"written": {name: written[name] for name in changed if name in written}, "removed": sorted(removed)}
+
+    def _is_output(self, name: str) -> bool:
+        """Returns whether a file belongs to the model."""
+        return Path(name).is_relative_to(self._output) and not Path(name).is_relative_to(self._checkpoints)
+
+    def has_output(self) -> bool:
+        """Returns whether this node had a file of the model when it last stored its changes."""
+        return any(map(self._is_output, self._synced))
 
     def _read_parts(self, names: list[str]) -> Iterator[list[tuple[str, bytes]]]:
         batch: list[tuple[str, bytes]] = []
         size = 0
         for name in names:
-            with open(self._locate(name), "rb") as stream:
+            with open(self._root / name, "rb") as stream:
                 while part := stream.read(_PART_BYTES):
                     batch.append((name, part))
                     size += len(part)
