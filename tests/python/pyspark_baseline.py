@@ -54,6 +54,8 @@ FRAMES = {
     "sql join": "spark.sql('SELECT x.* FROM t x JOIN t y ON x.id = y.id ORDER BY x.a')",
     "sql cte": "spark.sql('WITH u AS (SELECT * FROM t WHERE b > 0) SELECT * FROM u')",
     "sql union": "spark.sql('SELECT * FROM t UNION ALL SELECT * FROM t')",
+    "checkpoint of a join": "t.drop('a').join(t.select('id', 'a'), 'id').localCheckpoint()",
+    "join of wide sql": "spark.sql(f\"SELECT DISTINCT *{', id + 1' * 70} FROM t\").join(t.select('id'), 'id')",
 }
 UNORDERED = ("sql cte", "sql union")
 """Release 0.4.0 sorted the rows of these queries by value, unlike Spark. Only the members of their splits must stay."""

@@ -221,7 +221,7 @@ class Engine:
 
     def checkpoint(self, frame: Frame) -> Frame:
         """Returns a copy of a frame's current rows. The frame itself still reads its source."""
-        return self.store(replace(frame, step=Step((frame.step,), inherited=frame.step.ids)))
+        return self.store(frame.prepare_checkpoint())
 
     def _write_rows(self, frame: Frame, ids: Sequence[str]) -> Step:
         # The source of a renewed cache may have other types by now.

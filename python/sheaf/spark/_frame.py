@@ -13,6 +13,9 @@ from ._steps import Step, new_id
 from ._text import quote
 
 SINGLE_PARTITION = "0"
+_MAX_KEY_PARTS = 64
+_MAX_KEY_COLUMNS = 1000
+"""A key beyond either limit is replaced by row numbers. A change of the limits changes random splits."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +55,10 @@ class SortKey:
     """Whether the key is an ascending integer, so that the branches of a union can share a column for it."""
     is_branch: bool = False
     """Whether the key numbers the branches of a union, so that it has few values."""
+    is_value: bool = False
+    """Whether the key is a column of a SQL result. However many these are, they count as one part of a row key."""
+    is_renumbered: bool = False
+    """Whether the key has replaced one that was too wide."""
 
     def __str__(self) -> str:
         return f"{self.sql} {self.direction}"
@@ -111,6 +118,30 @@ class Frame:
     def random(self, seed: int) -> str:
         """Returns an expression for a uniform number in [0, 1) that is the same for a row in every query."""
         return f"hash_random({seed % 2**63}, {self.filters}, {', '.join(key.sql for key in self.key)})"
+
+    def bound_key(self) -> Frame:
+        """Replaces a wide key, since joins and unions concatenate keys, and a loop of them would double it."""
+        parts = sum(not key.is_value for key in self.key)
+        is_wide = parts > _MAX_KEY_PARTS or (parts > 1 and len(self.key) > _MAX_KEY_COLUMNS)
+        return self._renumber() if is_wide else self
+
+    def prepare_checkpoint(self) -> Frame:
+        """Returns the same rows in a step of their own, with as few hidden columns as their random numbers allow."""
+        # A key that was never too wide stays, so that a checkpoint does not change a split.
+        frame = self._renumber() if self.key[1:] and any(key.is_renumbered for key in self.key) else self
+        if len(frame.sort) > _MAX_KEY_PARTS:
+            frame, rank = frame._number_rows(frame.order)
+            frame = replace(frame, sort=(rank,))
+        plans = frame.remap_plans({id_: id_ for id_ in frame.list_ids()})
+        return replace(frame, step=Step((frame.step,), inherited=frame.step.ids), plans=plans)
+
+    def _renumber(self) -> Frame:
+        frame, position = self._number_rows(self.key)
+        return replace(frame, key=(replace(position, is_renumbered=True),))
+
+    def _number_rows(self, order: Sequence[SortKey]) -> tuple[Frame, SortKey]:
+        frame, [number] = self.compute([f"(row_number() OVER (ORDER BY {', '.join(map(str, order))}) - 1L)"])
+        return frame, SortKey(number, is_position=True)
 
     def prepare_sample(self, seed: int) -> Frame:
         """Returns the same rows, with random numbers for a seed that none of their columns has used."""

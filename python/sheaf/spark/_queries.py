@@ -184,7 +184,7 @@ def _pass_to_engine(context: Context, query: Node, tables: Mapping[str, Frame]) 
     frame, ids = frame.compute(identity)
     order = ", ".join(map(str, frame.sort)) or ids[0]
     frame, [copy] = frame.compute([f"row_number() OVER (PARTITION BY {', '.join(ids)} ORDER BY {order})"])
-    frame = replace(frame, key=(*map(SortKey, ids), SortKey(copy, is_position=True)))
+    frame = replace(frame, key=(*(SortKey(id_, is_value=True) for id_ in ids), SortKey(copy, is_position=True)))
 
     sort = list(frame.sort)
     for at, key in reversed(random.items()):

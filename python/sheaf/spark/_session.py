@@ -82,7 +82,7 @@ class Session(Context):
         if kind not in _RELATIONS:
             raise UnsupportedError(f"the DataFrame operation `{kind}`")
         with self.settings.bind(plan, is_ml=kind == "ml_relation"):
-            frame = _RELATIONS[kind](self, getattr(relation, kind))
+            frame = _RELATIONS[kind](self, getattr(relation, kind)).bound_key()
         self.engine.column_names |= {column.sql: column.name for column in frame.columns}
         if frame.step.scans > MAX_SCANS:
             frame = self.engine.store(frame)
