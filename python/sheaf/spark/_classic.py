@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import importlib
 import os
 import sys
 import tempfile
@@ -28,6 +29,25 @@ from ._rdd import RDD, reject
 from ._spark_context import SparkContext, get_session
 from ._sql_context import SQLContext
 from ._worker import install_spark_files
+
+_CLASSES = {
+    "catalog": ["Catalog"],
+    "conf": ["RuntimeConfig"],
+    "group": ["GroupedData"],
+    "observation": ["Observation"],
+    "readwriter": ["DataFrameReader", "DataFrameWriter", "DataFrameWriterV2"],
+    "session": ["SparkSession"],
+    "udf": ["UDFRegistration"],
+}
+"""The classes of `pyspark.sql` from which those of the Connect client do not inherit, by their modules."""
+
+
+def _share_type(module: str, name: str) -> None:
+    """Makes the client's objects instances of a classic class too. Inheritance would add its methods for the JVM."""
+    classic = getattr(importlib.import_module(f"pyspark.sql.{module}"), name)
+    connect = getattr(importlib.import_module(f"pyspark.sql.connect.{module}"), name.replace("Config", "Conf"))
+    both = type(name, (connect,), {"__class__": property(lambda _: classic), "__module__": classic.__module__})
+    connect.__new__ = lambda cls, *_, **__: object.__new__(both if cls is connect else cls)
 
 
 def _construct_session(_: type, sparkContext: Any = None, jsparkSession: Any = None, options: Any = None) -> Any:
@@ -99,6 +119,9 @@ def install_classic_api() -> None:
     wrap(UserDefinedFunction, "_build_common_inline_user_defined_function", _pickle_at_first_use)
     for owner, name, wrapper in WRAPPERS:
         wrap(owner, name, wrapper)
+    for module, names in _CLASSES.items():
+        for name in names:
+            _share_type(module, name)
     for name in ("context", "rdd"):
         setattr(pyspark, name, types.ModuleType(f"pyspark.{name}"))
         sys.modules[f"pyspark.{name}"] = getattr(pyspark, name)
