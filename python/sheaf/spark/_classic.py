@@ -13,7 +13,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pyspark
+import pyspark.find_spark_home
 import pyspark.sql.context
+import pyspark.sql.utils
 from pyspark.sql import SparkSession
 from pyspark.sql.connect import proto
 from pyspark.sql.connect.dataframe import DataFrame
@@ -52,6 +54,10 @@ def _share_type(module: str, name: str) -> None:
 
 def _construct_session(_: type, sparkContext: Any = None, jsparkSession: Any = None, options: Any = None) -> Any:
     return get_session(options)
+
+
+def _find_spark_home() -> str:
+    return os.environ.get("SPARK_HOME", pyspark.__path__[0])
 
 
 def _init_findspark(spark_home: str | None = None, *_: Any, **__: Any) -> None:
@@ -135,6 +141,9 @@ def install_classic_api() -> None:
         (sys.modules["pyspark.rdd"], {"RDD": RDD}),
         # The real package would look for an installation of Spark.
         (sys.modules["findspark"], {"init": _init_findspark, "find": lambda: pyspark.__path__[0]}),
+        # Without one, importing the helpers of `assertDataFrameEqual` would end the process.
+        (pyspark.find_spark_home, {"_find_spark_home": _find_spark_home}),
+        (pyspark.sql.utils, {"_find_spark_home": _find_spark_home}),
         (pyspark.sql, {"SQLContext": SQLContext}),
         (pyspark.sql.context, {"SQLContext": SQLContext}),
         # The check rejects a master beside a Connect server, which ignores it anyway.

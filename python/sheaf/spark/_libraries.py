@@ -13,6 +13,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, NoReturn
 
+import pandas
 import pyspark
 from pyspark.sql import SparkSession, functions
 
@@ -85,6 +86,16 @@ def _patch_mlflow(module: Any) -> None:
     _patch_flavor(module)
 
 
+def _restore_pandas_names() -> None:
+    """Lets `assertDataFrameEqual` import `pyspark.pandas`, which needs two names that pandas 3.1 has removed."""
+
+    def reject(*_: Any) -> NoReturn:
+        raise UnsupportedError("this method of pyspark.pandas with pandas 3.1", "install pandas<3.1")
+
+    vars(pandas.tseries.frequencies).setdefault("DateOffset", pandas.DateOffset)
+    vars(pandas.core.dtypes.common).setdefault("infer_dtype_from_object", reject)
+
+
 _PATCHES: dict[str, Callable[[Any], None]] = {
     "pyspark.ml.feature": _patch_features,
     "pyspark.ml.connect.readwrite": _patch_persistence,
@@ -105,6 +116,8 @@ def _has_own_delta() -> bool:
 
 class _LibraryFinder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
     def find_spec(self, fullname: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
+        if fullname == "pyspark.pandas":
+            _restore_pandas_names()
         if fullname in _PATCHES and (spec := PathFinder.find_spec(fullname, path)):
             loader: Any = spec.loader
             loader.exec_module = functools.partial(_execute_and_patch, loader.exec_module)
