@@ -54,6 +54,9 @@ class Udf:
 
     def __init__(self, engine: Engine, udf: proto.CommonInlineUserDefinedFunction) -> None:
         self.name = udf.function_name
+        if udf.HasField("java_udf"):
+            message = f"Can not load class {udf.java_udf.class_name}, because Sheaf has no JVM. Use a Python UDF."
+            raise AnalysisError(message, "CANNOT_LOAD_FUNCTION_CLASS")
         if udf.python_udf.eval_type not in _STYLES:
             raise UnsupportedError(f"the kind of UDF that `{self.name}` is", "use udf, pandas_udf or applyInPandas")
         if not udf.deterministic:
