@@ -27,7 +27,7 @@ from ._added_files import find_root
 from ._binding import WRAPPERS
 from ._jvm import install_py4j_errors
 from ._libraries import install_library_hooks
-from ._rdd import RDD, reject
+from ._rdd import RDD
 from ._spark_context import SparkContext, get_session
 from ._sql_context import SQLContext
 from ._worker import install_spark_files
@@ -94,6 +94,16 @@ def _to_json(frame: Any, use_unicode: bool = True) -> Any:
     return lines.map(lambda row: row[0] if use_unicode else row[0].encode())
 
 
+def _call_for_each_row(frame: Any, f: Callable[[Any], None]) -> None:
+    """The client would use a scalar UDF, whose calls the engine may skip."""
+
+    def visit(rows: Any) -> None:
+        for row in rows:
+            f(row)
+
+    frame.foreachPartition(visit)
+
+
 def _resolve_source(read: Callable[..., Any], reader: Any, plan: Any) -> Any:
     """Resolves a path or a view at once. By the time of the action, the program may have replaced it."""
     frame = read(reader, plan)
@@ -152,9 +162,7 @@ def install_classic_api() -> None:
         (ConnectSession, {"sparkContext": context, "_sc": context, "_jvm": context._jvm, "_jsc": context._jsc}),
         # The older clients lack these.
         (ConnectSession, {"__enter__": lambda session: session, "__exit__": lambda session, *_: session.stop()}),
-        (DataFrame, {"rdd": property(RDD.from_frame), "toJSON": _to_json}),
-        # Calls are pruned, probed and retried, so side effects would not happen exactly once.
-        (DataFrame, dict.fromkeys(["foreach", "foreachPartition"], lambda *_: reject("foreach and foreachPartition"))),
+        (DataFrame, {"rdd": property(RDD.from_frame), "toJSON": _to_json, "foreach": _call_for_each_row}),
     ]
     for target, attributes in patches:
         for name, value in attributes.items():
