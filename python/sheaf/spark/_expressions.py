@@ -232,7 +232,9 @@ class Translator(Scope):
             raise AnalysisError(f"the UDF `{udf.name}` is not an aggregate, so it cannot have a window")
         labels = [""] * (len(arguments) - len(named)) + [f"{item.key} => " for item in named]
         names = ", ".join(label + argument.name for label, argument in zip(labels, arguments, strict=True))
-        sql = f"{udf.declare([item.key for item in named])}({', '.join([self.make_barrier(), *values])})"
+        # Equal text would make two calls one column.
+        constant = self.make_barrier() + ("" if udf.is_deterministic else f" + {self.context.choose_seed('udf')}")
+        sql = f"{udf.declare([item.key for item in named])}({', '.join([constant, *values])})"
         return Column(f"{udf.name}({names})", sql, udf.returns)
 
     def _cast(self, cast: Expression.Cast) -> Column:

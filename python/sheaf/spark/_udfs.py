@@ -59,10 +59,9 @@ class Udf:
             raise AnalysisError(message, "CANNOT_LOAD_FUNCTION_CLASS")
         if udf.python_udf.eval_type not in _STYLES:
             raise UnsupportedError(f"the kind of UDF that `{self.name}` is", "use udf, pandas_udf or applyInPandas")
-        if not udf.deterministic:
-            raise UnsupportedError(f"the nondeterministic UDF `{self.name}`", "pass it rand(seed) as an argument")
+        self.is_deterministic = udf.deterministic
         self.returns = proto_schema_to_pyspark_data_type(udf.python_udf.output_type)
-        style = _STYLES[udf.python_udf.eval_type].split()
+        style = _STYLES[udf.python_udf.eval_type].split() + ([] if udf.deterministic else ["nondeterministic"])
         self.is_aggregate = "aggregate" in style
         self._engine = engine
         # The variables are part of the code, because a job's arguments are shown in reports.
