@@ -178,6 +178,8 @@ class Translator(Scope):
             return self._call_udf(self.context.udfs[name], call.arguments, over)
         if name == "input_file_name":
             return Column("input_file_name()", self.frame.find_file_name(), nullable=False)
+        if name == "spark_partition_id":
+            return Column("SPARK_PARTITION_ID()", f"int({self.frame.partition or 0})", nullable=False)
         if ROW_KEY_FUNCTIONS.fullmatch(name):
             seed = to_python(call.arguments[0].literal) if call.arguments else None
             id_ = self.draw(name, seed)

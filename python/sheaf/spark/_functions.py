@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from ._errors import UnsupportedError
 from ._frame import Column, Frame
 from ._text import quote, string
 
@@ -129,8 +128,6 @@ def _format_call(name: str, values: list[str], prefix: str, order: str) -> str:
             return f"aggregate({factors}, double(NULL), (product, x) -> coalesce(product, 1D) * x)"
         case "window_time":
             return f"({arguments}.end - INTERVAL 1 MICROSECOND)"
-        case "spark_partition_id":
-            raise UnsupportedError(f"the function `{name}`")
     if order and ORDERED_AGGREGATES.fullmatch(name) and not prefix:
         arguments += f" {order}"
     return f"{name if name.isidentifier() else quote(name)}({arguments})"

@@ -158,6 +158,8 @@ def _bind_row_order(scope: Scope, tree: Node) -> None:
             call.parts = [scope.draw(name, _read_seed(name, arguments))]
         elif name == "input_file_name":
             call.parts = [scope.frame.find_file_name()]
+        elif name == "spark_partition_id":
+            call.parts = [f"int({scope.frame.partition or 0})"]
         elif ORDERED_AGGREGATES.fullmatch(name) and not call.has("distinct", "sort_key"):
             arguments.insert(f" {scope.frame.order_by()}")
     if not scope.has_aggregate:
