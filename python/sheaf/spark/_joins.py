@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from pyspark.sql.connect import proto
-from pyspark.sql.types import DataType
+from pyspark.sql.types import ArrayType, DataType, StructType
 
 from ._context import Context
 from ._errors import AnalysisError, UnsupportedError
@@ -14,6 +14,7 @@ from ._expressions import Translator
 from ._frame import Column, Frame, SortKey
 from ._rows import distinct, number_duplicates
 from ._steps import Step, new_id
+from ._text import quote, string
 from ._types import list_field_names, type_sql
 
 _KINDS = {
@@ -78,7 +79,7 @@ def set_operation(context: Context, node: proto.SetOperation) -> Frame:
             left, right = add_missing(left, right), add_missing(right, left)
         if len(left.columns) == len(right.columns):
             right = right.select([right.column(column.name) for column in left.columns])
-            _check_fields(context, left, right)
+            left, right = _align_structs(context, left, right, allows_missing=node.allow_missing_columns)
     if len(left.columns) != len(right.columns):
         raise AnalysisError(
             f"One input has {len(left.columns)} columns, and the other {len(right.columns)}.", "NUM_COLUMNS_MISMATCH"
@@ -130,10 +131,42 @@ def add_missing(frame: Frame, other: Frame) -> Frame:
     return frame.with_columns(*(Column(c.name, "NULL") for c in other.columns if c.name.lower() not in names))
 
 
-def _check_fields(context: Context, left: Frame, right: Frame) -> None:
-    for column, a, b in zip(left.columns, context.engine.types(left), context.engine.types(right), strict=True):
-        if list_field_names(a) and list_field_names(b) and list_field_names(a) != list_field_names(b):
-            raise UnsupportedError(f"unionByName of structs with different fields, as in `{column.name}`")
+def _align_structs(context: Context, left: Frame, right: Frame, *, allows_missing: bool) -> tuple[Frame, Frame]:
+    """Gives the structs of both sides the same fields, because a union matches them by position."""
+    sides = [list(left.columns), list(right.columns)]
+    for at, kinds in enumerate(zip(context.engine.types(left), context.engine.types(right), strict=True)):
+        if list_field_names(kinds[0]) != list_field_names(kinds[1]):
+            for columns, kind in zip(sides, kinds, strict=True):
+                sql = _align_fields(columns[at].sql, kind, kinds, allows_missing)
+                columns[at] = replace(columns[at], sql=sql, type=None, parts=(), layout=None)
+    aligned = left.select(sides[0])
+    return replace(aligned, plans=_follow_columns(left, aligned)), right.select(sides[1])
+
+
+def _align_fields(sql: str, kind: DataType, both: tuple[DataType, ...], allows_missing: bool) -> str:
+    """Converts a value of one of two types. Its structs get the fields of the first, and then those of the second."""
+    match kind, both:
+        case ArrayType(elementType=element), (ArrayType(elementType=left), ArrayType(elementType=right)):
+            return (
+                f"transform({sql}, __element -> {_align_fields('__element', element, (left, right), allows_missing)})"
+            )
+        case StructType(), (StructType() as first, StructType() as second):
+            own, lefts, rights = ({f.name.lower(): f for f in struct} for struct in (kind, first, second))
+            if not allows_missing and (missing := sorted(lefts.keys() ^ rights.keys())):
+                message = f"Only one input has the struct field `{missing[0]}`. Pass allowMissingColumns=True."
+                raise AnalysisError(message, "FIELD_NOT_FOUND")
+            items = []
+            for key in lefts | rights:
+                fields = lefts.get(key) or rights[key], rights.get(key) or lefts[key]
+                value = f"CAST(NULL AS {type_sql(fields[0].dataType)})"
+                if key in own:
+                    kinds = tuple(field.dataType for field in fields)
+                    value = _align_fields(f"{sql}.{quote(key)}", own[key].dataType, kinds, allows_missing)
+                items.append(f"{string(fields[0].name)}, {value}")
+            return f"if({sql} IS NULL, NULL, named_struct({', '.join(items)}))"
+    if all(names := list(map(list_field_names, both))) and names[0] != names[1]:
+        raise UnsupportedError("unionByName of maps whose structs have different fields", "cast one of them")
+    return sql
 
 
 def union(frames: Sequence[Frame]) -> Frame:
