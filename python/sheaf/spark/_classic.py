@@ -27,6 +27,7 @@ from ._added_files import find_root
 from ._binding import WRAPPERS
 from ._jvm import install_py4j_errors
 from ._libraries import install_library_hooks
+from ._observations import OBSERVATION_WRAPPERS
 from ._rdd import RDD
 from ._spark_context import SparkContext, get_session
 from ._sql_context import SQLContext
@@ -133,7 +134,7 @@ def install_classic_api() -> None:
     wrap(DataFrameReader, "json", _read_from_rdd)
     wrap(DataFrameReader, "_df", _resolve_source)
     wrap(UserDefinedFunction, "_build_common_inline_user_defined_function", _pickle_at_first_use)
-    for owner, name, wrapper in WRAPPERS:
+    for owner, name, wrapper in WRAPPERS + OBSERVATION_WRAPPERS:
         wrap(owner, name, wrapper)
     for module, names in _CLASSES.items():
         for name in names:

@@ -18,7 +18,7 @@ from .._cluster import Cluster
 from .._frames import read_stream
 from .._program import SheafError
 from . import _aggregates, _catalog, _joins, _projections, _rows, _statistics
-from ._context import Context
+from ._context import CLIENT_FRAMES, Context
 from ._delta_statements import run_delta_request
 from ._display import Preview
 from ._errors import SparkError, UnsupportedError
@@ -230,6 +230,12 @@ class Session(Context):
         call = proto.Expression.UnresolvedFunction(function_name=node.function_name, arguments=node.arguments)
         return _projections.select(self, _projections.make_single_row(), [proto.Expression(unresolved_function=call)])
 
+    def _observe(self, node: proto.CollectMetrics) -> Frame:
+        """The client computes the metrics, if `_observations.py` has patched it."""
+        if all(session != self.id for session, _ in list(CLIENT_FRAMES)):
+            raise UnsupportedError("observe in a subprocess", "use agg")
+        return self.plan(node.input)
+
     def _map_partitions(self, node: proto.MapPartitions) -> Frame:
         if node.is_barrier:
             warnings.warn("barrier=True has no effect: tasks start and are retried one by one", stacklevel=1)
@@ -251,6 +257,7 @@ _RELATIONS: dict[str, Callable[[Session, Any], Frame]] = {
     "cached_local_relation": Session._load_artifact,
     "cached_remote_relation": lambda session, node: session._results[node.relation_id],
     "chunked_cached_local_relation": Session._load_artifacts,
+    "collect_metrics": Session._observe,
     "corr": _statistics.associate,
     "cov": _statistics.associate,
     "crosstab": _statistics.crosstab,
