@@ -1,11 +1,14 @@
 """Writes to the tables of a real Iceberg REST catalog, compared with pyiceberg, and vended credentials."""
 
+import contextlib
 import datetime as dt
 import json
+import os
 import random
 import shlex
 import time
 from decimal import Decimal
+from unittest import mock
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -127,6 +130,22 @@ class Writes(IcebergCase):
         for seed in range(1, 9):
             with self.subTest(seed=seed):
                 self.check_sequence(seed, steps=6)
+
+    def test_write_to_of_pyspark_in_full_tier(self):
+        from pyspark.sql import functions as F
+
+        import sheaf.spark
+
+        self.enterContext(contextlib.chdir(self.folder))
+        self.enterContext(mock.patch.dict(os.environ, self.cluster.variables))
+        with sheaf.cluster(workers=1, threads=1), sheaf.spark.session() as spark:
+            rows = spark.range(4).selectExpr("id", "date_add(DATE '2024-01-31', int(id)) AS day")
+            rows.writeTo("lake.sales.framed").using("iceberg").partitionedBy(F.partitioning.months("day")).create()
+            rows.where("id = 0").writeTo("lake.sales.framed").append()
+            rows.where("id = 2").writeTo("lake.sales.framed").overwritePartitions()
+        table = self.lake.load_table("sales.framed")
+        self.assertEqual([field.transform for field in table.spec().fields], [MonthTransform()])
+        self.assertCountEqual(table.scan().to_arrow()["id"].to_pylist(), [0, 0, 2])
 
     def test_statements_create_and_fill_a_table(self):
         script = "CREATE TABLE lake.sales.made PARTITIONED BY (g) AS SELECT 1 AS id, 'a' AS g; "

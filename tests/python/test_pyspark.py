@@ -115,6 +115,7 @@ class DataFrames(SessionCase):
             "datetimeRebaseMode": lambda: self.spark.read.parquet("a.parquet", datetimeRebaseMode="LEGACY"),
             "row_index": lambda: self.spark.read.text("a.csv").select("_metadata.row_index").collect(),
             "interval of months": self.spark.sql("SELECT INTERVAL 1 YEAR").collect,
+            "clusterBy": self.spark.range(1).writeTo("clustered").clusterBy("id").create,
         }.items():
             with self.assertRaisesRegex(UnsupportedOperationException, name):
                 action()

@@ -28,6 +28,40 @@ class Delta(SessionCase):
     def assert_same_as_twin(self):
         self.assertEqual(read_rows(self.path), read_rows(f"{self.path}_twin"))
 
+    def test_write_to_appends_and_overwrites_by_name(self):
+        writer = self.changes.select("n", "id").writeTo(f"delta.`{Path(self.path).resolve()}`")
+        writer.append()
+        deltalake.write_deltalake(self.twin, CHANGES, mode="append")
+        self.assert_same_as_twin()
+        late = self.changes.where("id > 2")
+        late.writeTo(f"delta.`{Path(self.path).resolve()}`").overwrite(late.id > 2)
+        deltalake.write_deltalake(self.twin, CHANGES.slice(1, 2), mode="overwrite", predicate="id > 2")
+        self.assert_same_as_twin()
+
+    def test_write_to_defines_a_table_and_replaces_its_partitions_in_full_tier(self):
+        def define(rows):
+            writer = self.spark.createDataFrame(rows).writeTo("defined").using("delta").partitionedBy("id")
+            return writer.tableProperty("location", "defined_files").tableProperty("team", "it's ${ours}")
+
+        for missing in (define(ROWS).replace, define(ROWS).append):
+            self.assertRaisesRegex(AnalysisException, "defined", missing)
+        define(ROWS.slice(0, 4)).create()
+        self.assertRaisesRegex(AnalysisException, "exists", define(ROWS).create)
+        metadata = deltalake.DeltaTable("defined_files").metadata()
+        self.assertEqual((metadata.partition_columns, metadata.configuration["team"]), (["id"], "it's ${ours}"))
+
+        self.changes.dropna().writeTo("defined").option("userMetadata", "daily").overwritePartitions()
+        self.assertCountEqual(self.spark.table("defined").collect(), [(1, 10), (2, 21), (3, -1), (4, None), (5, 51)])
+        self.assertEqual(next(deltalake.DeltaTable("defined_files").history())["userMetadata"], "daily")
+        wider = self.changes.withColumn("more", F.lit(1)).writeTo("defined")
+        self.assertRaisesRegex(AnalysisException, "more", wider.append)
+        wider.option("mergeSchema", "true").append()
+        self.assertEqual(self.spark.table("defined").where("more = 1").count(), 4)
+        self.changes.limit(1).writeTo("defined").overwrite(F.lit(True))
+        self.assertEqual(self.spark.table("defined").collect(), [(2, 21, None)])
+        define(ROWS).createOrReplace()
+        self.assertEqual(read_rows("defined_files"), read_rows(self.path))
+
     def test_merge_with_every_kind_of_clause(self):
         merge = self.table.alias("t").merge(self.changes.alias("s"), "t.id = s.id -- the key")
         merge = merge.whenNotMatchedBySourceDelete("t.n IS NULL").whenNotMatchedInsert(

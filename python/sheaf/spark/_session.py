@@ -36,6 +36,7 @@ from ._text import split_name
 from ._types import parse_schema
 from ._udfs import Udf
 from ._worker import set_time_zone
+from ._write_to import write_to
 from ._writing import Target, write
 
 if TYPE_CHECKING:
@@ -128,6 +129,8 @@ class Session(Context):
                 self.register_udf(function.function_name.lower(), Udf(self.engine, function))
             case "write_operation":
                 self._write(command.write_operation)
+            case "write_operation_v2":
+                write_to(self, command.write_operation_v2)
             case "ml_command" if self._ml is None and command.ml_command.WhichOneof("command") in (
                 "clean_cache",
                 "delete",

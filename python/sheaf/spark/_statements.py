@@ -15,6 +15,7 @@ from ._context import Context
 from ._errors import AnalysisError, UnsupportedError
 from ._expressions import Translator
 from ._frame import Frame
+from ._options import Options
 from ._projections import make_single_row
 from ._queries import run_query
 from ._syntax import Node, parse, parse_statement
@@ -98,7 +99,7 @@ def _run_command(context: Context, action: Mapping[str, Any], tree: Node, views:
         case "unsupported":
             raise UnsupportedError(f"the statement `{str(tree)[:60]}`")
         case _:
-            return run_on_engine(context, action, tree, views)
+            return run_on_engine(context, action, tree, views, Options({}))
     return pa.table({})
 
 

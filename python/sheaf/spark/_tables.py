@@ -278,8 +278,15 @@ def _check_definition(
             raise AnalysisError(f"Cannot write to `{key}` with the {what} [{given}], because it has [{actual}].")
 
 
-def run_on_engine(context: Context, action: Mapping[str, Any], tree: Node, views: Mapping[str, Frame]) -> pa.Table:
-    """Runs a statement that is no query."""
+def run_on_engine(
+    context: Context,
+    action: Mapping[str, Any],
+    tree: Node,
+    views: Mapping[str, Frame],
+    options: Options,
+    **settings: Any,
+) -> pa.Table:
+    """Runs a statement that is no query, with the options of a writer. `settings` are keys of `catalog`."""
     if action["kind"] == "drop":
         key = qualify_name(context, action["name"])
         table = context.engine.list_tables().get(key)
@@ -301,7 +308,8 @@ def run_on_engine(context: Context, action: Mapping[str, Any], tree: Node, views
                 call.parts = [udf.declare(), "(0)" if str(call).endswith(")") else "(0, "]
             elif call.names[0] in SEEDED_FUNCTIONS and str(call).endswith(")"):
                 call.insert(str(context.choose_seed(call.names[0])))
-    settings = _describe_delta(context, Options({}))
+    settings |= _describe_delta(context, options)
+    options.reject_unused("table")
     if action["kind"] == "write" and rows:
         key = qualify_name(context, action["name"])
         if key in context.engine.list_tables():
