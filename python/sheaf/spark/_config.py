@@ -76,6 +76,7 @@ DEFAULTS = {key: values[0] for key, values in _FIXED.items()} | {
     AUTO_MERGE: "false",
     RETENTION_CHECK: "true",
     USER_METADATA: "",
+    "spark.sql.variable.substitute": "true",
     "spark.sql.warehouse.dir": "spark-warehouse",
 }
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -21,21 +23,37 @@ from ._queries import run_query
 from ._syntax import Node, parse, parse_statement
 from ._tables import run_on_engine
 
+_VARIABLE = re.compile(r"\$\{(?:(env|system|spark|sparkconf|hivevar|hiveconf):|(?!\w+:))(\S+?)\}")
+
+
+def _substitute(conf: Mapping[str, str], text: str, outer: tuple[str, ...] = ()) -> str:
+    """Replaces `${name}` anywhere, even in strings. As in Spark, an unknown name is empty."""
+
+    def look_up(found: re.Match[str]) -> str:
+        prefix, name = found.groups()
+        if prefix == "system" or found[0] in outer:
+            raise AnalysisError(f"{found[0]} needs a JVM or refers to itself. Give it a value with spark.conf.set.")
+        value = conf.get(name, "") if prefix != "env" else os.environ.get(name)
+        return found[0] if value is None else _substitute(conf, value, (*outer, found[0]))
+
+    return _VARIABLE.sub(look_up, text) if conf["spark.sql.variable.substitute"].lower() == "true" else text
+
 
 def bind_parameters(context: Context, node: proto.SQL) -> str:
-    """Returns a statement with literals in place of `?` and `:name`."""
+    """Returns a statement with settings in place of `${name}`, and literals in place of `?` and `:name`."""
+    text = _substitute(context.conf, node.query)
     if not node.pos_arguments and not node.named_arguments:
-        return str(node.query)
+        return text
     scope = Translator(context, make_single_row())
     positional = list(node.pos_arguments)
-    tree = parse("parameters", node.query)
+    tree = parse("parameters", text)
     bound = [found for found in tree.children() if not found.names or found.names[0] in node.named_arguments]
     for parameter in bound:
         if not parameter.names and not positional:
             raise AnalysisError("The statement has more `?` than arguments.", "UNBOUND_SQL_PARAMETER")
         value = node.named_arguments[parameter.names[0]] if parameter.names else positional.pop(0)
         parameter.parts = [f" {scope.value(value).sql} "]
-    return str(tree if bound else node.query)
+    return str(tree if bound else text)
 
 
 def run_statement(context: Context, text: str, views: Mapping[str, Frame]) -> Frame:
