@@ -1,6 +1,7 @@
 """PySpark's DataFrames on Sheaf, against PySpark's docstrings and against real Spark, which needs Java."""
 
 import functools
+import json
 import os
 import re
 import subprocess
@@ -13,6 +14,8 @@ import pyspark_programs
 from pyspark.errors import PySparkException
 from pyspark.sql import functions as F
 from pyspark_case import SessionCase
+
+import sheaf.spark
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/pyspark.md"
 
@@ -31,6 +34,18 @@ class DataFrames(SessionCase):
         env = {name: value for name, value in os.environ.items() if not re.match("SPARK_(REMOTE|CONNECT)", name)}
         subprocess.run([sys.executable, pyspark_programs.__file__, "answers.jsonl"], env=env, check=True)
         self.assertEqual(pyspark_programs.read_answers(Path("answers.jsonl")), pyspark_programs.read_answers())
+
+    def test_the_recorded_defaults_are_those_of_a_running_spark(self):
+        defaults = json.loads(Path(sheaf.spark.__file__).with_name("_spark_defaults.json").read_text())
+        program = (
+            "import json, sys; from pyspark.sql import SparkSession as S; "
+            "settings = {'spark.ui.enabled': False, 'spark.driver.host': '127.0.0.1'}; "
+            "conf = S.builder.config(map=settings).getOrCreate().conf; "
+            "json.dump({key: conf.get(key) for key in sys.argv[1:]}, open('defaults.json', 'w'))"
+        )
+        env = {name: value for name, value in os.environ.items() if not re.match("SPARK_(REMOTE|CONNECT)", name)}
+        subprocess.run([sys.executable, "-c", program, *defaults], env=env, check=True)
+        self.assertEqual(json.loads(Path("defaults.json").read_text()), defaults)
 
 
 class Binding(SessionCase):

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import re
 import sys
 import warnings
 from collections.abc import Mapping
+from pathlib import Path
 
 from pyspark.sql.connect import proto
 
@@ -80,6 +82,9 @@ DEFAULTS = {key: values[0] for key, values in _FIXED.items()} | {
     "spark.sql.warehouse.dir": "spark-warehouse",
 }
 
+_SPARK_DEFAULTS: dict[str, str | None] = json.loads(Path(__file__).with_name("_spark_defaults.json").read_bytes())
+"""What `conf.get` gives in Spark 4.3 for the other settings of SQL. Programs read one to restore it later."""
+
 _SEMANTIC = re.compile(
     r"spark\.(sql|hadoop|hive|databricks|delta|archives|jars|plugins|extraListeners|kerberos|ssl|authenticate"
     r"|io\.encryption|network\.crypto|pyspark|yarn\.(dist|appMasterEnv)|kubernetes\.driverEnv|files\.ignore\w+)(\.|$)"
@@ -120,7 +125,7 @@ def set_options(conf: dict[str, str], settings: Mapping[str, str]) -> None:
             errors.append(error)
             continue
         conf[key] = value
-        is_in_effect = key in DEFAULTS or value in (*_DELTA_CLASSES, sys.executable)
+        is_in_effect = key in DEFAULTS or value in (*_DELTA_CLASSES, sys.executable, _SPARK_DEFAULTS.get(key))
         if _SEMANTIC.match(key) and not (is_in_effect or _HARMLESS.match(key)):
             # The value may be a credential.
             message = f"Sheaf ignores the setting {key}, so results or their location may differ from Spark's"
@@ -144,9 +149,10 @@ def configure(conf: dict[str, str], operation: proto.ConfigRequest.Operation) ->
         case "unset":
             reset_options(conf, *operation.unset.keys)
         case "get":
-            if missing := [key for key in operation.get.keys if key not in conf]:
+            known = _SPARK_DEFAULTS | conf
+            if missing := [key for key in operation.get.keys if key not in known]:
                 raise SparkError(f"The setting {missing[0]} has no value.", "SQL_CONF_NOT_FOUND")
-            return {key: conf[key] for key in operation.get.keys}
+            return {key: known[key] for key in operation.get.keys}
         case "get_option":
             return {key: conf.get(key) for key in operation.get_option.keys}
         case "get_with_default":
