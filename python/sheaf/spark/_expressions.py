@@ -25,7 +25,7 @@ from ._scope import Scope
 from ._steps import Step, new_id
 from ._syntax import parse
 from ._text import quote, split_name, string
-from ._text_expressions import pack, rename, translate_text
+from ._text_expressions import pack, read_session, rename, translate_text
 from ._types import parse_type, type_sql
 from ._udfs import Udf
 from ._windows import Window, format_bounds
@@ -176,6 +176,8 @@ class Translator(Scope):
         is_distinct = expression.unresolved_function.is_distinct
         if name in self.context.udfs:
             return self._call_udf(self.context.udfs[name], call.arguments, over)
+        if column := read_session(self.context, name):
+            return column
         if name == "input_file_name":
             return Column("input_file_name()", self.frame.find_file_name(), nullable=False)
         if name == "spark_partition_id":

@@ -14,7 +14,7 @@ from ._generators import GENERATORS, generate
 from ._scope import Scope
 from ._steps import COLUMN_ID
 from ._syntax import Node, name_column, parse
-from ._text import quote
+from ._text import quote, string
 
 
 def translate_text(scope: Scope, text: str, *, needs_name: bool) -> list[Column]:
@@ -41,10 +41,14 @@ def rename(columns: Sequence[Column], names: Sequence[str]) -> list[Column]:
 
 
 def bind_udfs(context: Context, tree: Node) -> None:
-    """Replaces the calls of registered UDFs by those of the engine's functions."""
+    """Replaces the calls of registered UDFs, and those that read the session, by those of the engine's functions."""
     for call in list(tree.find("call")):
         udf = context.udfs.get(call.names[0])
         if udf is None:
+            if column := read_session(context, call.names[0]):
+                # The second argument only passes the column's name to `restore_udf_names`.
+                call.kind = "constant"
+                call.parts = [f"coalesce({column.sql}, '{column.name}')"]
             continue
         arguments = call.child("arguments")
         if arguments.children("distinct"):
@@ -61,6 +65,13 @@ def bind_udfs(context: Context, tree: Node) -> None:
         call.parts = [call.names[0], Node("arguments", [], ["(0", *values, ")"]), *clauses]
 
 
+def read_session(context: Context, function: str) -> Column | None:
+    """Returns the value of a function that names the current database or catalog."""
+    if function in ("current_database", "current_schema"):
+        return Column("current_schema()", string(context.engine.database), nullable=False)
+    return Column("current_catalog()", "'spark_catalog'", nullable=False) if function == "current_catalog" else None
+
+
 def pack(values: Sequence[str]) -> str:
     """Returns a struct of values."""
     return "named_struct({})".format(", ".join(f"'_{at}', {value}" for at, value in enumerate(values)))
@@ -70,7 +81,7 @@ def restore_udf_names(context: Context, name: str) -> str:
     """Reverses `bind_udfs` in a generated column name."""
     for udf in context.udfs.values():
         name = re.sub(rf"{udf.declare()}\(0(, )?", "\0", name).replace("\0", f"{udf.name}(")
-    return name
+    return re.sub(r"coalesce\(\w+, (current_(schema|catalog)\(\))\)", r"\1", name)
 
 
 def has_call(tree: Node, functions: re.Pattern[str]) -> bool:
