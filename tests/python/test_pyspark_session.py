@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyspark
 from pyspark.errors import PySparkException
 from pyspark.sql import functions as F
+from pyspark.testing import assertDataFrameEqual
 from pyspark_case import SessionCase
 
 import sheaf
@@ -38,6 +39,28 @@ def wait_for(find):
             raise TimeoutError(find)
         time.sleep(0.05)
     return found
+
+
+class Libraries(SessionCase):
+    def test_each_client_has_the_types_and_the_helpers_of_classic_spark(self):
+        self.assertIsInstance(self.spark, pyspark.sql.SparkSession)
+        observation = pyspark.sql.Observation()
+        rows = self.spark.range(3).observe(observation, F.sum("id").alias("total"))
+        self.assertEqual(observation.get, {"total": 3})
+        assertDataFrameEqual(rows, rows.orderBy(F.desc("id")))
+        self.assertRaisesRegex(PySparkException, "DIFFERENT_ROWS", assertDataFrameEqual, rows, rows.limit(2))
+
+    def test_each_client_has_foreach_and_write_to_in_full_tier(self):
+        file = Path("visited").resolve()
+
+        def visit(row):
+            with file.open("a") as lines:
+                lines.write(f"{row.id}\n")
+
+        self.spark.range(25_000).foreach(visit)
+        self.assertCountEqual(map(int, file.read_text().split()), range(25_000))
+        self.spark.range(2).writeTo("created").create()
+        self.assertEqual(self.spark.table("created").count(), 2)
 
 
 class Settings(SessionCase):
