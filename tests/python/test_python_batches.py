@@ -38,7 +38,8 @@ def number_files(rows: dict):
 def classify(rows: dict):
     from PIL import Image
 
-    colors = [np.asarray(Image.open(io.BytesIO(content))).mean(axis=(0, 1)).argmax() for content in rows["bytes"]]
+    images = (np.asarray(Image.open(io.BytesIO(content))) for content in rows["bytes"])
+    colors = [image[::10, ::10].mean(axis=(0, 1)).argmax() for image in images]
     return {"path": rows["path"], "color": colors, "batch_rows": len(colors)}
 """
 
@@ -136,15 +137,15 @@ class Images(FaultCase):
         for color in range(3):
             pixels = random.integers(0, 128, (300, 300, 3), np.uint8)
             pixels[:, :, color] += 100
-            Image.fromarray(pixels).save(content := io.BytesIO(), "PNG")
+            Image.fromarray(pixels).save(content := io.BytesIO(), "BMP")
             contents.append(content.getvalue())
-            (self.directory / f"{color}.png").write_bytes(contents[-1])
+            (self.directory / f"{color}.bmp").write_bytes(contents[-1])
         # Links take no space of their own.
         count = 10 * limit // min(map(len, contents)) + 1
-        colors = {f"{number:05}.png": zlib.crc32(str(number).encode()) % 3 for number in range(count)}
+        colors = {f"{number:05}.bmp": zlib.crc32(str(number).encode()) % 3 for number in range(count)}
         (self.directory / "photos").mkdir()
         for name, color in colors.items():
-            os.link(self.directory / f"{color}.png", self.directory / "photos" / name)
+            os.link(self.directory / f"{color}.bmp", self.directory / "photos" / name)
         (self.directory / "src").mkdir()
         (self.directory / "src/batches.py").write_text(CODE)
         (self.directory / "job.yaml").write_text("""
