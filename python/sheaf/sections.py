@@ -424,12 +424,24 @@ class Function(Section):
         Function or class, as module:name.
     arguments
         Keyword arguments.
+    buckets
+        The default is 1024.
+    concurrency
+        The default is 16.
+    deterministic
+        The default is true.
     device
         Replaces python.device for this function.
+    keep_results
+        The default is false.
     pool
         Pool of workers that runs the whole job.
     pretrained
         Weights: a file, a folder or a hub name.
+    rate_limit
+        Calls of the whole cluster, such as 600/min.
+    retries
+        The default is 0.
     """
 
     def __init__(
@@ -440,9 +452,15 @@ class Function(Section):
             "binary", "vector"] | str | None = None,
         arguments: Mapping[str, Any] | None = None,
         batch_size: int | None = None,
+        buckets: int | None = None,
+        concurrency: int | None = None,
+        deterministic: bool | None = None,
         device: Literal["cpu", "cuda"] | None = None,
+        keep_results: bool | None = None,
         pool: str | None = None,
         pretrained: str | os.PathLike[str] | None = None,
+        rate_limit: str | None = None,
+        retries: int | None = None,
     ) -> None:
         self._set(locals())
 
@@ -673,14 +691,24 @@ class PythonTable(Section):
         Keyword arguments.
     buckets
         The default is 64.
+    concurrency
+        The default is 16.
+    deterministic
+        The default is true.
     device
         Replaces python.device for this function.
+    keep_results
+        The default is false.
     max_group_rows
         The default is 1000000.
     pool
         Pool of workers that runs the whole job.
     pretrained
         Weights: a file, a folder or a hub name.
+    rate_limit
+        Calls of the whole cluster, such as 600/min.
+    retries
+        The default is 0.
     time
         The column that holds the time at which each row became known.
     """
@@ -696,12 +724,17 @@ class PythonTable(Section):
         batch_size: int | None = None,
         buckets: int | None = None,
         by: str | Sequence[str] | None = None,
+        concurrency: int | None = None,
+        deterministic: bool | None = None,
         device: Literal["cpu", "cuda"] | None = None,
+        keep_results: bool | None = None,
         max_error_fraction: float | None = None,
         max_group_rows: int | None = None,
         order: str | Sequence[str] | None = None,
         pool: str | None = None,
         pretrained: str | os.PathLike[str] | None = None,
+        rate_limit: str | None = None,
+        retries: int | None = None,
         time: str | None = None,
     ) -> None:
         self._set(locals())
