@@ -184,7 +184,7 @@ struct LogPrinter {
     has_final_line: bool,
 }
 
-/// How often a line has occurred. A job can print equal lines within a millisecond.
+/// The number of occurrences of each line. A job can print equal lines within a millisecond.
 #[derive(Default)]
 struct LineCounts {
     shown: usize,

@@ -8,7 +8,7 @@ use sheaf_proto::v1;
 /// The start of the lines of a script's first process.
 const FIRST_RANK_PREFIX: &str = "[rank 0] ";
 
-/// What the earlier lines of a script have said.
+/// The state of the parser after a script's earlier lines.
 #[derive(Debug, Default)]
 pub(super) struct LossLineParser {
     /// The count and the total of a progress bar since the last loss line.

@@ -173,7 +173,7 @@ impl ModelArtifact {
     }
 }
 
-/// What an artifact of any kind says about its model.
+/// The model metadata that all kinds of artifact have.
 #[derive(Debug)]
 pub struct VerifiedArtifact {
     /// The hashes of its binary documents.

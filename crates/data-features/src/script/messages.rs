@@ -21,7 +21,7 @@ use sheaf_model_spec::user_code::{PythonEnvironment, UserCodeScope};
 use super::folder::FolderChanges;
 use super::row_blocks::BlockTable;
 
-/// What all attempts of a script have in common. Workers read it from the store.
+/// The settings that all attempts of a script share. Workers read it from the store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ScriptPlan {
     /// The `script` section.

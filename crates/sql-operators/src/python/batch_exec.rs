@@ -25,7 +25,8 @@ use tokio::sync::Semaphore;
 use super::group_key::{KEY_COLUMNS, decode_hashes, encode_hashes, key_fields};
 use super::row_size::{RowsSize, measure_rows};
 
-/// What forms a run. Except for `Partition`, the rows end with the key columns, and are sorted by the second one.
+/// The grouping of rows into runs. Except for `Partition`, the rows end with the key columns, and are sorted by the
+/// second one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RunKind {
     /// A partition, which reads a range of a table's files.
