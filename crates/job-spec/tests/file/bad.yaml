@@ -84,7 +84,7 @@ error: unknown key `banana`
   |
 4 | banana: 1
   | ^^^^^^
-  = help: valid keys for a job: version, name, seed, params, dialect, model, python, functions, catalog, tables, point_in_time, prepare, columns, forecast, checks, split, features, train, tune, evaluate, monitor, publish, refresh, predict, write, pool
+  = help: valid keys for a job: version, name, seed, params, dialect, model, python, functions, catalog, tables, point_in_time, prepare, columns, forecast, checks, split, features, train, script, tune, evaluate, monitor, publish, refresh, predict, write, pool
 
 === duplicate key
 ...
