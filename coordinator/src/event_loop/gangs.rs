@@ -1,7 +1,7 @@
 //! Gang routing: connects the driver of a training script with the scheduler, and with the nodes of the current attempt.
 
 use bytes::Bytes;
-use sheaf_cluster_scheduler::gang::GangCommand;
+use sheaf_cluster_scheduler::GangCommand;
 use sheaf_cluster_scheduler::id::{FencingToken, JobId, WorkerId};
 use sheaf_data_features::script::messages::NodeCommand;
 use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand};

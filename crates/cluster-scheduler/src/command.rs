@@ -11,7 +11,6 @@ use std::ops::Range;
 
 use crate::coverage::ShardBlock;
 use crate::exchange::{ExchangeCommand, ExchangeMessage};
-use crate::gang::GangCommand;
 use crate::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use crate::replicated_state::FailKind;
 use crate::scheduling_note::SchedulingNote;
@@ -160,5 +159,22 @@ pub enum SchedulerCommand {
     DrainDone {
         /// The drained worker.
         worker: WorkerId,
+    },
+}
+
+/// A command for a job's gang.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GangCommand {
+    /// Starts an attempt.
+    Start {
+        /// Identifies the attempt.
+        token: FencingToken,
+        /// The worker of each node, in the order of the ranks.
+        nodes: Vec<WorkerId>,
+    },
+    /// Ends the attempt, whose slots are free again.
+    Stop {
+        /// The reason, if the gang will be started again.
+        interruption: Option<String>,
     },
 }

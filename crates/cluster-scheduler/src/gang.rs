@@ -10,10 +10,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::capabilities::WorkerRequirement;
-use crate::command::SchedulerCommand;
+use crate::command::{GangCommand, SchedulerCommand};
 use crate::fair_share::ShareClaim;
-use crate::id::{FencingToken, JobId, WorkerId};
-use crate::job_queue::WaitReason;
+use crate::id::{JobId, WorkerId};
+use crate::job_queue::{GangSlots, WaitReason};
 use crate::lease::TokenIssuer;
 use crate::membership::{WorkerMembership, WorkerState};
 
@@ -44,32 +44,6 @@ pub enum GangEvent {
     Checkpointed,
     /// The job needs no more slots.
     Released,
-}
-
-/// A command for a job's gang.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum GangCommand {
-    /// Starts an attempt.
-    Start {
-        /// Identifies the attempt.
-        token: FencingToken,
-        /// The worker of each node, in the order of the ranks.
-        nodes: Vec<WorkerId>,
-    },
-    /// Ends the attempt, whose slots are free again.
-    Stop {
-        /// The reason, if the gang will be started again.
-        interruption: Option<String>,
-    },
-}
-
-/// The slots of the capable workers for one gang.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GangSlots {
-    /// The number that it needs.
-    pub needed: u32,
-    /// The number that it could use if no other gang were running.
-    pub total: u32,
 }
 
 #[derive(Debug, Clone)]

@@ -18,8 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::capabilities::WorkerRequirement;
-use crate::gang::GangSlots;
 use crate::id::{JobId, Millis};
+
+/// The slots of the capable workers for one gang.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GangSlots {
+    /// The number that it needs.
+    pub needed: u32,
+    /// The number that it could use if no other gang were running.
+    pub total: u32,
+}
 
 /// The reason why a job is not making progress.
 #[derive(Debug, Clone, PartialEq, Eq)]

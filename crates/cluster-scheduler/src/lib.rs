@@ -43,12 +43,12 @@ pub mod usage;
 
 pub use crate::options::SchedulingOptions;
 pub use capabilities::{PythonRequirement, WorkerCapabilities, WorkerRequirement};
-pub use command::SchedulerCommand;
+pub use command::{GangCommand, SchedulerCommand};
 pub use coverage::{ShardBlock, ShardCoverage};
 pub use event::SchedulerEvent;
 pub use fair_share::ShareClaim;
 pub use id::{FencingToken, Generation, JobId, Millis, StageId, Step, Term, WorkerId};
-pub use job_queue::WaitReason;
+pub use job_queue::{GangSlots, WaitReason};
 pub use lease::{EMPTY_PARTIAL_DIGEST, LeaseStatus};
 pub use membership::WorkerStatus;
 pub use replicated_state::{

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use sheaf_cluster_scheduler::gang::{GangCommand, GangEvent, GangRequest, GangSlots, MAX_OVERTAKES};
+use sheaf_cluster_scheduler::gang::{GangEvent, GangRequest, MAX_OVERTAKES};
 use sheaf_cluster_scheduler::{
-    JobId, Millis, SchedulerCommand, SchedulerEvent, SchedulerStateMachine, SchedulingOptions, ShareClaim, Term, WaitReason,
-    WorkerCapabilities, WorkerId,
+    GangCommand, GangSlots, JobId, Millis, SchedulerCommand, SchedulerEvent, SchedulerStateMachine, SchedulingOptions,
+    ShareClaim, Term, WaitReason, WorkerCapabilities, WorkerId,
 };
 
 /// A scheduler, and what its commands say about the cluster.

@@ -141,7 +141,8 @@ impl StageSpecification {
 
     /// Returns whether the stage trains the user's PyTorch module or Keras model.
     pub fn trains_module(&self) -> bool {
-        matches!(self, Self::Algorithm { algorithm, .. } if matches!(algorithm.name.as_str(), "torch" | "keras"))
+        let Self::Algorithm { algorithm, .. } = self else { return false };
+        sheaf_learn::registry::learners().any(|learner| learner.runs_user_code && learner.name == algorithm.name)
     }
 
     /// Describes where the rows of a reduction tree leaf come from, for messages. Returns an empty string if that is
