@@ -2,7 +2,7 @@
 //!
 //! `SHEAF_HOLD_FILE` names a file that a test writes and removes while the coordinator runs. While it contains
 //! `PHASE STEP`, such as `train 5`, a stage of that phase starts no further step once it has completed that many. The
-//! stage then copies the point to the file with the extension `reached`. Everything else keeps running.
+//! stage then appends the point to the file with the extension `reached`. Everything else keeps running.
 //!
 //! The point `query N` holds a query that has completed N stages. Its tasks are still assigned to workers, but not sent.
 //! The point `fetch 0` holds workers' requests for stage specifications.
@@ -11,7 +11,8 @@
 //! of a step loop, `hop N` after N hops of the exchange in such a step, `task 0` in a query task that has started, and
 //! `replica N` after N uploads of a backlog of shuffle files. The file may have several points, one per line.
 
-use std::io::ErrorKind;
+use std::fs::OpenOptions;
+use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -46,7 +47,9 @@ pub fn wait_while_held(phase: &str, completed_steps: u64) -> Result<u64, Executi
             return Ok(step - completed_steps);
         }
         if reported.as_deref() != Some(point) {
-            std::fs::write(file.with_extension("reached"), point).map_err(to_error)?;
+            // Another process may be held at another point, so its line must stay.
+            let reached = OpenOptions::new().create(true).append(true).open(file.with_extension("reached"));
+            reached.and_then(|mut reached| reached.write_all(format!("{point}\n").as_bytes())).map_err(to_error)?;
             reported = Some(point.to_owned());
         }
         std::thread::sleep(POLL_INTERVAL);

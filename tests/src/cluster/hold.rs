@@ -79,7 +79,7 @@ impl TestCluster {
             if let Some(end) = job.end_message() {
                 panic!("the job ended before `{point}`: {end}\n{}", cluster.logs());
             }
-            std::fs::read_to_string(&reached).is_ok_and(|text| text == point).then_some(())
+            std::fs::read_to_string(&reached).is_ok_and(|text| text.lines().any(|line| line == point)).then_some(())
         });
         std::fs::remove_file(reached).unwrap();
     }
