@@ -62,7 +62,7 @@ class Limits(EndpointCase):
                 line = f"sql --job {self.write_job(kind, call, **settings)} -o csv 'SELECT answer FROM answers LIMIT 3'"
                 self.assertEqual(len(cluster.run(line).stdout.split()), 1 + 3)
                 self.assertCountEqual(self.endpoint.take_prompts(), self.prompts[:requests])
-        self.assertEqual(list(cluster.root.glob("store/query-batches/*/python/*")), [])
+        self.assertEqual(list(cluster.root.glob("store/query-batches/*")), [])
 
     def test_mistakes_in_full_tier(self):
         self.start_cluster(1)

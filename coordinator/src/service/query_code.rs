@@ -24,7 +24,7 @@ use crate::jobs::validate::user_code::check_job_code;
 pub(super) struct PythonCallGuard {
     events: LoopHandle,
     query: JobId,
-    /// The directory of the stored batches, if a function has any.
+    /// The directory of the stored batches within the store, if a function has any.
     batches: Option<String>,
 }
 
@@ -33,7 +33,12 @@ impl PythonCallGuard {
     pub(super) async fn finish(mut self, context: &CoordinatorContext) {
         let Some(directory) = self.batches.take() else { return };
         drop(self);
-        if let Err(error) = context.registry.json_store().stores.delete_directory(&directory).await {
+        let store = context.registry.json_store();
+        let removal = async {
+            store.stores.delete_directory(&store.location(&directory)).await?;
+            store.remove_empty_directories(&directory).await
+        };
+        if let Err(error) = removal.await {
             tracing::debug!(%error, directory, "the stored batches of a query remain until the store is cleaned");
         }
     }
@@ -78,13 +83,13 @@ pub(super) async fn enable_python(
     let unique_id = hash_bytes(format!("{query_id} {:?}", SystemTime::now()).as_bytes());
     let stores_batches = code.functions.values().any(PythonCall::stores_results)
         || code.all_tables().flat_map(|table| &table.python).any(|table| table.stores_batches());
-    let batches = stores_batches.then(|| join(&context.store_root, &format!("{QUERY_BATCHES_DIR}/{unique_id}")));
+    let batches = stores_batches.then(|| format!("{QUERY_BATCHES_DIR}/{unique_id}"));
     let mut execution = context.execution.clone();
     execution.user_code.scope = Arc::new(UserCodeScope {
         namespace: namespace.to_owned(),
         store: context.store_root.clone(),
         job: Some(query_id.to_owned()),
-        job_directory: batches.clone(),
+        job_directory: batches.as_ref().map(|directory| join(&context.store_root, directory)),
         timeout_seconds: code.python_timeout_seconds(),
     });
     *runner = runner.with_execution_context(execution).with_requirement(requirement);
