@@ -451,6 +451,11 @@ impl JobFeeds {
         feed.send(Event::TrainingProgress(training));
     }
 
+    /// Leaves the steps so far out of a job's rates, which would otherwise include the time of a restart.
+    pub fn restart_step_rate(&self, job: &JobId) {
+        self.for_job(job).lock().step_rate = StepRate::default();
+    }
+
     /// Returns all feeds.
     pub fn all_feeds(&self) -> Vec<(JobId, Arc<JobFeed>)> {
         let feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);

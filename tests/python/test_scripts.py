@@ -80,13 +80,15 @@ class Variables(ScriptCase):
             ("sheaf.dataset('a', batch_size=9, drop_last=True)", {"tables": "a"}, two_tables, "leaves no batch"),
             ("Path('net.pt').touch()", {}, {"publish": {}}, "(?s)has created: net.pt.*no file to `output`"),
             ("", {"processes": 3}, {}, "room for 2 of its processes"),
-            ("", {"file": "absent.py"}, {}, "absent.py.* not in `python.code`"),
             ("", {"output": "../x"}, {}, "not below the script's working directory"),
             ("", {}, {"split": {"test": 0.1}}, "`split` cannot be combined with `script`"),
         ]:
             with self.subTest(message):
                 job = self.write_job(source, sections, **script)
                 self.assertRegex(self.sheaf(f"run {job} --threads 2", code=(1, 2)).stderr, message)
+
+        job = self.write_job("", file="absent.py")
+        self.assertIn("`absent.py` is not in `python.code`", self.sheaf(f"plan {job}", code=2).stderr)
 
 
 class Rows(ScriptCase):

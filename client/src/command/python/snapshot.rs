@@ -153,6 +153,12 @@ impl CodeSnapshot {
         let mut pins = PythonPins { environment: section.environment, models: Vec::new() };
         if let Some(path) = &section.code {
             let files = files::list_code(Path::new(path), &list_other_paths(loaded, job));
+            if let (Some(script), Ok(files)) = (&job.script, &files)
+                && !files.iter().any(|(name, _)| *name == script.file)
+            {
+                let message = format!("`{}` is not in `python.code`", script.file);
+                return Err(JobError::at("script.file", message).hint("write a path that is relative to that folder"));
+            }
             pins.environment.code = Some(self.add_code("python.code", files, /* is_confined */ true)?);
         }
         if let Some(path) = &section.lock {

@@ -90,6 +90,7 @@ pub(super) async fn run(
     loop {
         let (token, nodes) = wait_for_slots(driver, &mut gang, &request).await?;
         driver.log(None, describe_start(plan, &nodes, checkpoints.count));
+        driver.context.feeds.restart_step_rate(&driver.job);
         let start = NodeStart {
             scope: UserCodeScope::clone(&driver.context.execution.user_code.scope),
             plan_file: plan_file.clone(),

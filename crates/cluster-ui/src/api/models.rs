@@ -31,11 +31,12 @@ pub struct AliasRequest {
 }
 
 fn summarize_version(record: &ModelRecord) -> Value {
-    let library = record.imported.as_ref().map(|origin| &origin.library);
+    let library = record.imported.as_ref().map(|origin| origin.library.as_str());
+    let script = record.job.script.as_ref().map(|_| "script");
     json!({
         "name": record.name, "version": record.version, "created": record.created, "sha256": record.sha256,
         "job": library.is_none().then_some(&record.job_id),
-        "algorithm": record.job.train.as_ref().map(|train| &train.algorithm).or(library),
+        "algorithm": record.job.train.as_ref().map(|train| train.algorithm.as_str()).or(library).or(script),
         "metric": MainMetric::find(&record.job, &record.result),
     })
 }

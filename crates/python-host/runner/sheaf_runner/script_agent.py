@@ -196,8 +196,6 @@ class _Node:
         shutil.copytree(self._request.code or "", self._directory, copy_function=shutil.copyfile)
         for folder, _, _ in os.walk(self._directory):
             os.chmod(folder, work.stat().st_mode & 0o777)
-        if not (self._directory / self._script["file"]).is_file():
-            raise UserError("the file is not in `python.code`; `script.file` is relative to that folder")
         for model in pretrained:
             if (self._directory / "pretrained").exists():
                 raise UserError("`python.code` has an entry `pretrained`, where `script.pretrained` belongs; rename it")
