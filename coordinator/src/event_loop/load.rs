@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sheaf_cluster_scheduler::autoscale::ParallelismLimit;
 use sheaf_cluster_scheduler::id::{JobId, WorkerId};
-use sheaf_cluster_scheduler::{StageProgress, WaitReason, WorkerRequirement};
+use sheaf_cluster_scheduler::{GangSlots, StageProgress, WaitReason, WorkerRequirement};
 use sheaf_proto::v1;
 
 use super::{EventLoop, StageEntry};
@@ -38,6 +38,8 @@ pub struct JobLoad {
     pub gang_nodes: BTreeSet<WorkerId>,
     /// The number of workers that its gang needs.
     pub gang_workers: f64,
+    /// The slots for its gang, if that is waiting for them.
+    pub gang_slots: Option<GangSlots>,
     /// The number of queued jobs per running job of its namespace.
     pub successors: f64,
     /// The features that it requires, if no available worker has them.
@@ -61,8 +63,10 @@ impl EventLoop {
             load.workers.extend(&load.gang_nodes);
             load.gang_workers = self.scheduler.estimate_gang_workers(&job);
             load.successors = self.scheduler.measure_backlog(&job);
-            if let Some(WaitReason::NoCapableWorker(requirement)) = self.scheduler.wait_reason(&job) {
-                load.unmet_requirement = Some(requirement);
+            match self.scheduler.wait_reason(&job) {
+                Some(WaitReason::NoCapableWorker(requirement)) => load.unmet_requirement = Some(requirement),
+                Some(WaitReason::GangSlots(slots)) => load.gang_slots = Some(slots),
+                _ => {}
             }
         }
         for progress in self.scheduler.stages() {

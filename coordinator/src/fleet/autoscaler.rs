@@ -10,6 +10,7 @@ use sheaf_cluster_scheduler::autoscale::{
     AutoscaleCommand, AutoscalerStateMachine, LaunchOutcome, LaunchRecord, LaunchState, ObservedWorker, WorkerSize,
     WorkloadDemand,
 };
+use sheaf_cluster_scheduler::gang::GangEvent;
 use sheaf_cluster_scheduler::id::{JobId, WorkerId};
 use sheaf_cluster_scheduler::usage::MeteredMachine;
 use sheaf_cluster_scheduler::{SchedulerEvent, WorkerCapabilities};
@@ -148,8 +149,9 @@ impl FleetAutoscaler {
         }
         // Previews and schema inference run on the default pool.
         let is_reserved = is_reserved && self.pool().is_empty();
-        let own_workloads: Vec<ActiveWorkload> =
+        let mut own_workloads: Vec<ActiveWorkload> =
             workloads.iter().filter(|workload| workload.pool.as_deref() == Some(self.pool())).cloned().collect();
+        self.review_gangs(context, workers, &mut own_workloads);
         let mut demands = self.select_demands(context, workers, &own_workloads);
         let workers: Vec<ObservedWorker> = workers
             .iter()
@@ -218,6 +220,40 @@ impl FleetAutoscaler {
             Err(error) => {
                 warn!(code = %DiagnosticCode::TriggerBlocked, %error, "could not read the triggers, so the idle cluster keeps running")
             }
+        }
+    }
+
+    /// Fails the waiting gangs that the pool can never hold, and tells the scheduler whether it grows for the others.
+    fn review_gangs(&self, context: &CoordinatorContext, workers: &[v1::WorkerSummary], workloads: &mut [ActiveWorkload]) {
+        let launched = self.list_machines();
+        let in_pool = || workers.iter().filter(|worker| worker.pool == self.pool());
+        let manual_count = in_pool().filter(|worker| !launched.contains_key(&worker.name)).count() as u32;
+        let max_workers = self.template.options.file.workers.max.saturating_add(manual_count);
+        let is_current = |name: &String| launched.contains_key(name) && !self.state.is_outdated(name);
+        let knows_size = in_pool().any(|worker| is_current(&worker.name) && worker.state != "draining");
+        let running = workloads.iter().filter(|workload| workload.gang_slots.is_none());
+        let used_workers: f64 = running.map(|workload| workload.demand.gang_workers).sum();
+
+        for workload in workloads {
+            let (Some(job), Some(slots)) = (workload.job.clone(), workload.gang_slots) else { continue };
+            let room = max_workers.saturating_mul(slots.per_worker);
+            if knows_size && room < slots.needed {
+                let message = format!(
+                    "its pool has room for {room} of the script's {} processes, even with its maximum number of workers; \
+                     lower `script.processes` or `script.threads`, or use more or larger workers",
+                    slots.needed
+                );
+                context.events.send(LoopInput::Event(SchedulerEvent::LimitReached { job, message }));
+                workload.demand.gang_workers = 0.0;
+                continue;
+            }
+            // Workers for a gang that cannot start before a running one ends would stand idle until then.
+            if used_workers > 0.0 && used_workers + workload.demand.gang_workers > f64::from(max_workers) + 1e-6 {
+                workload.demand.gang_workers = 0.0;
+            }
+            let may_grow = self.state.problem().is_none() && !workload.demand.is_over_budget;
+            let event = GangEvent::WorkersExpected(may_grow && room >= slots.needed);
+            context.events.send(LoopInput::Event(SchedulerEvent::Gang { job, event }));
         }
     }
 

@@ -27,7 +27,10 @@ impl BudgetWatch {
         for workload in workloads {
             let Some(Some(refusal)) = self.refusals.get(&workload.namespace) else { continue };
             workload.demand.is_over_budget = true;
-            if let Some(job) = workload.job.clone().filter(|_| is_fresh && context.fleet.has_hard_budgets) {
+            // No worker is launched beyond the budget, so a gang that lacks one would keep the others idle.
+            let is_stuck = workload.gang_slots.is_some_and(|slots| slots.total < slots.needed)
+                && workload.pool.as_ref().is_some_and(|pool| context.fleet.pools.contains_key(pool));
+            if let Some(job) = workload.job.clone().filter(|_| is_fresh && (context.fleet.has_hard_budgets || is_stuck)) {
                 let message = format!("the job was stopped, because {refusal}");
                 context.events.send(LoopInput::Event(SchedulerEvent::LimitReached { job, message }));
             }

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sheaf_cluster_scheduler::WorkerRequirement;
 use sheaf_cluster_scheduler::autoscale::{ParallelismLimit, WorkloadDemand};
 use sheaf_cluster_scheduler::id::{JobId, Millis, WorkerId};
+use sheaf_cluster_scheduler::{GangSlots, WorkerRequirement};
 use sheaf_sql_distributed::{QueryWorker, StageState};
 
 use crate::context::CoordinatorContext;
@@ -28,6 +28,8 @@ pub(super) struct ActiveWorkload {
     pub pinned: BTreeSet<WorkerId>,
     pub demand: WorkloadDemand,
     pub unmet_requirement: Option<WorkerRequirement>,
+    /// The slots for its gang, if that is waiting for them.
+    pub gang_slots: Option<GangSlots>,
     /// Whether it keeps its pinned workers for a client that is not reading.
     pub waits_for_client: bool,
 }
@@ -88,6 +90,7 @@ impl WorkloadTracker {
             }
             known.pool = Some(context.fleet.find_pool(job));
             known.demand.gang_workers = job_load.gang_workers;
+            known.gang_slots = job_load.gang_slots;
             if job_load.gang_workers > 0.0 {
                 // A gang cannot use more workers than it has asked for.
                 known.demand.parallelism = ParallelismLimit::default();

@@ -40,6 +40,8 @@ pub struct GangRequest {
 pub enum GangEvent {
     /// The job needs slots. If it has some, its processes have ended, and it goes to the front of the queue.
     Requested(GangRequest),
+    /// Whether an autoscaler launches the workers that the gang lacks. If so, the gang keeps its place in the queue.
+    WorkersExpected(bool),
     /// The gang has committed a checkpoint, so it can leave a draining worker without losing work.
     Checkpointed,
     /// The job needs no more slots.
@@ -53,6 +55,7 @@ struct Gang {
     /// The position in the order of arrival.
     arrival: u64,
     overtakes: u32,
+    expects_workers: bool,
     /// The worker of each node. It is empty while the gang waits.
     nodes: Vec<WorkerId>,
 }
@@ -77,16 +80,25 @@ impl Gang {
         slots - slots % self.request.processes_per_node.unwrap_or(1).max(1)
     }
 
-    fn count_total_slots(&self, workers: &WorkerMembership) -> u32 {
-        workers.iter().map(|(_, worker)| self.count_slots(worker, OccupiedSlots::default())).sum()
+    /// Returns the slots that it could use if no other gang were running.
+    fn measure_slots(&self, workers: &WorkerMembership) -> GangSlots {
+        let counts = || workers.iter().map(|(_, worker)| self.count_slots(worker, OccupiedSlots::default()));
+        GangSlots { needed: self.request.processes, total: counts().sum(), per_worker: counts().max().unwrap_or(0) }
     }
 
-    /// Chooses the worker of each node, given the free slots of each. Large nodes communicate least over the network.
+    /// Returns the number of workers that its processes fill, if they are like the best one that is connected.
+    fn count_filled_workers(&self, workers: &WorkerMembership) -> f64 {
+        let GangSlots { needed, per_worker, .. } = self.measure_slots(workers);
+        if per_worker == 0 { 0.0 } else { f64::from(needed) / f64::from(per_worker) }
+    }
+
+    /// Chooses the worker of each node, given the free slots of each. Large nodes communicate least over the network, and
+    /// filling the fullest workers first keeps others whole for large nodes, or lets the cluster shrink.
     fn place(&self, mut free_slots: Vec<(WorkerId, u32)>) -> Option<Vec<WorkerId>> {
         let GangRequest { processes, processes_per_node, .. } = self.request;
-        free_slots.sort_by_key(|(worker, slots)| (Reverse(*slots), *worker));
+        free_slots.sort_by_key(|(worker, slots)| (*slots, *worker));
 
-        let largest = free_slots.first()?.1.min(processes);
+        let largest = free_slots.last()?.1.min(processes);
         let is_allowed = |size: &u32| processes.is_multiple_of(*size) && processes_per_node.is_none_or(|given| given == *size);
         (1..=largest).rev().filter(is_allowed).find_map(|size| {
             let node_count = (processes / size) as usize;
@@ -110,7 +122,14 @@ impl GangQueue {
             return stop_attempt(&job, gang, None, out);
         }
         self.arrivals += 1;
-        self.gangs.insert(job, Gang { request, requirement, arrival: self.arrivals, overtakes: 0, nodes: Vec::new() });
+        let arrival = self.arrivals;
+        self.gangs.insert(job, Gang { request, requirement, arrival, overtakes: 0, expects_workers: false, nodes: Vec::new() });
+    }
+
+    pub fn expect_workers(&mut self, job: &JobId, expects_workers: bool) {
+        if let Some(gang) = self.gangs.get_mut(job) {
+            gang.expects_workers = expects_workers;
+        }
     }
 
     pub fn release(&mut self, job: &JobId, out: &mut Vec<SchedulerCommand>) {
@@ -155,8 +174,8 @@ impl GangQueue {
     /// Returns the first gang of the queue that fits on workers which no gang before it is waiting for.
     fn find_next(&self, workers: &WorkerMembership) -> Option<(JobId, u64, Vec<WorkerId>)> {
         let mut waiting: Vec<(&JobId, &Gang)> = self.gangs.iter().filter(|(_, gang)| gang.nodes.is_empty()).collect();
-        // A gang that is too large for the cluster must not keep the others waiting.
-        waiting.retain(|(_, gang)| gang.count_total_slots(workers) >= gang.request.processes);
+        // A gang that is too large for a cluster that does not grow must not keep the others waiting.
+        waiting.retain(|(_, gang)| gang.expects_workers || gang.measure_slots(workers).total >= gang.request.processes);
         waiting.sort_by_cached_key(|(_, gang)| {
             let claim = &gang.request.claim;
             let rank = (gang.overtakes < MAX_OVERTAKES).then(|| (self.measure_usage(claim), Reverse(claim.priority)));
@@ -200,20 +219,30 @@ impl GangQueue {
 
     pub fn wait_reason(&self, job: &JobId, workers: &WorkerMembership) -> Option<WaitReason> {
         let gang = self.gangs.get(job).filter(|gang| gang.nodes.is_empty())?;
-        Some(WaitReason::GangSlots(GangSlots { needed: gang.request.processes, total: gang.count_total_slots(workers) }))
+        Some(WaitReason::GangSlots(gang.measure_slots(workers)))
     }
 
-    /// Returns the number of workers that a job's gang needs, if they are like the best one that is connected.
+    /// Returns the number of workers that a job's gang needs.
     pub fn estimate_workers(&self, job: &JobId, workers: &WorkerMembership) -> f64 {
         let Some(gang) = self.gangs.get(job) else { return 0.0 };
-        let in_pool =
-            workers.iter().filter(|(_, worker)| !worker.draining && gang.requirement.allows_pool(&worker.capabilities.pool));
-        let slots: Vec<u32> = in_pool.map(|(_, worker)| gang.count_slots(worker, OccupiedSlots::default())).collect();
-        let Some(best) = slots.iter().copied().max().filter(|best| *best > 0) else { return 0.0 };
+        let filled = gang.count_filled_workers(workers);
+        let in_pool = || self.gangs.values().filter(|other| other.requirement.pool == gang.requirement.pool);
+        let waiting = in_pool().filter(|other| other.nodes.is_empty() && other.expects_workers);
+        if filled == 0.0 || waiting.map(|other| other.arrival).min() != Some(gang.arrival) {
+            return filled;
+        }
 
-        // The autoscaler counts every worker as a whole one, so a waiting gang also asks for what the lesser ones lack.
-        let lacking: u32 = slots.iter().filter(|_| gang.nodes.is_empty()).map(|count| best - count).sum();
-        f64::from(gang.request.processes + lacking) / f64::from(best)
+        // The autoscaler counts every worker as a whole one. One waiting gang therefore also asks for the parts that it
+        // cannot use although no gang runs in them: what the lesser workers lack, and gaps that are too small for it.
+        let (occupied, per_worker) = (self.list_occupied_slots(), gang.measure_slots(workers).per_worker);
+        let unusable: u32 = workers
+            .iter()
+            .filter(|(_, worker)| !worker.draining && gang.requirement.allows_pool(&worker.capabilities.pool))
+            .map(|(id, worker)| per_worker - gang.count_slots(worker, occupied.get(&id).copied().unwrap_or_default()))
+            .sum();
+        let running = in_pool().filter(|other| !other.nodes.is_empty());
+        let used: f64 = running.map(|other| other.count_filled_workers(workers)).sum();
+        filled + (f64::from(unusable) / f64::from(per_worker) - used).max(0.0)
     }
 }
 

@@ -27,6 +27,8 @@ pub struct GangSlots {
     pub needed: u32,
     /// The number that it could use if no other gang were running.
     pub total: u32,
+    /// The most of those that one worker has.
+    pub per_worker: u32,
 }
 
 /// The reason why a job is not making progress.
@@ -120,12 +122,10 @@ impl fmt::Display for WaitReason {
                 write!(f, "waits for its turn: its namespace runs {}", pluralize(*count, "other short statement"))
             }
             WaitReason::NoCapableWorker(requirement) => write!(f, "waits for {requirement}"),
-            WaitReason::GangSlots(GangSlots { needed, total }) if total < needed => {
+            WaitReason::GangSlots(GangSlots { needed, total, .. }) if total < needed => {
                 write!(f, "waits for more workers: the present ones have room for {total} of its {needed} processes")
             }
-            WaitReason::GangSlots(GangSlots { needed, .. }) => {
-                write!(f, "waits until the scripts of other jobs leave room for {}", pluralize(*needed as usize, "slot"))
-            }
+            WaitReason::GangSlots(_) => write!(f, "waits until the scripts of other jobs leave room for its processes"),
             WaitReason::NoWorkers { stage, shards, draining } => {
                 write!(
                     f,

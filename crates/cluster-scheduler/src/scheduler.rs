@@ -199,6 +199,7 @@ impl SchedulerStateMachine {
                 self.gangs.request(job, request, requirement, out);
             }
             GangEvent::Requested(_) => {}
+            GangEvent::WorkersExpected(is_expected) => self.gangs.expect_workers(&job, is_expected),
             GangEvent::Checkpointed => self.gangs.leave_draining_workers(&job, &self.workers, out),
             GangEvent::Released => self.gangs.release(&job, out),
         }

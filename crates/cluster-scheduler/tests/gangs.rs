@@ -94,6 +94,10 @@ impl Cluster {
         job
     }
 
+    fn expect_workers(&mut self, job: &JobId, is_expected: bool) {
+        self.handle(SchedulerEvent::Gang { job: job.clone(), event: GangEvent::WorkersExpected(is_expected) });
+    }
+
     fn end(&mut self, job: &JobId) {
         self.handle(SchedulerEvent::JobEnded { job: job.clone() });
     }
@@ -136,11 +140,40 @@ fn a_gang_that_is_too_large_holds_nothing_and_asks_for_workers() {
     let large = cluster.submit(request(8, "a", 0));
     let small = cluster.submit(request(2, "a", 0));
     assert_eq!(cluster.starts, std::slice::from_ref(&small));
-    assert_eq!(cluster.scheduler.wait_reason(&large), Some(WaitReason::GangSlots(GangSlots { needed: 8, total: 6 })));
+    let slots = GangSlots { needed: 8, total: 6, per_worker: 4 };
+    assert_eq!(cluster.scheduler.wait_reason(&large), Some(WaitReason::GangSlots(slots)));
+    cluster.expect_workers(&large, true);
     // The second worker is only half as large as the first.
     assert_eq!([&large, &small].map(|job| cluster.scheduler.estimate_gang_workers(job)), [2.5, 0.5]);
     cluster.join(4, 0);
     assert_eq!(cluster.starts, [small, large]);
+}
+
+#[test]
+fn a_gang_keeps_its_place_only_while_the_cluster_grows_for_it() {
+    let mut cluster = Cluster::new(&[2]);
+    let large = cluster.submit(request(6, "a", 0));
+    cluster.expect_workers(&large, true);
+    let small = cluster.submit(request(1, "b", 0));
+    cluster.join(2, 0);
+    assert!(cluster.starts.is_empty());
+    cluster.expect_workers(&large, false);
+    assert_eq!(cluster.starts, [small]);
+}
+
+#[test]
+fn small_gangs_share_a_worker_and_one_waiting_gang_asks_for_the_gaps() {
+    let mut cluster = Cluster::new(&[2, 2]);
+    let small = [(); 4].map(|()| cluster.submit(request(1, "a", 0)));
+    assert_eq!(small.each_ref().map(|job| cluster.list_nodes(job)[0]), [1, 1, 2, 2]);
+    cluster.end(&small[0]);
+    cluster.end(&small[2]);
+
+    let wide = [(); 2].map(|()| cluster.submit(GangRequest { threads: 2, ..request(1, "a", 0) }));
+    wide.iter().for_each(|job| cluster.expect_workers(job, true));
+    // Neither fits beside a small gang, so the four gangs need four workers.
+    let estimates = [&small[1], &small[3], &wide[0], &wide[1]].map(|job| cluster.scheduler.estimate_gang_workers(job));
+    assert_eq!(estimates, [0.5, 0.5, 2.0, 1.0]);
 }
 
 #[test]

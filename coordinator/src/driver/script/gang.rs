@@ -83,6 +83,9 @@ pub(super) async fn run(
     let mut gang = GangHandle { job: driver.job.clone(), events: driver.context.events.clone(), updates };
     gang.events.send(LoopInput::OpenGang(driver.job.clone(), sender));
     gang.send_event(GangEvent::Requested(request.clone()));
+    // A later gang must not take the first workers before the autoscaler's next sample.
+    let fleet = &driver.context.fleet;
+    gang.send_event(GangEvent::WorkersExpected(fleet.pools.contains_key(&fleet.find_pool(&driver.job))));
 
     let mut restart_count = 0;
     let mut failures = 0;
