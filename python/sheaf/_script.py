@@ -1,7 +1,7 @@
 """The functions that a training script calls: its rows, and its checkpoints.
 
 The executable embeds this file, and offers it to scripts as the module `sheaf`. It therefore imports nothing from the
-package, and imports NumPy and pyarrow only when rows are read.
+package, and imports NumPy and pyarrow only for a dataset.
 
 A table is stored as shuffled *blocks*. An epoch puts the blocks, and the rows of each, in a random order. It then cuts
 this sequence into `_LANES` equal ranges, and takes one row from each in turn. Any position can so be found without
@@ -10,6 +10,7 @@ reading rows, and a process that takes every n-th row reads only its own lanes, 
 
 from __future__ import annotations
 
+import importlib
 import itertools
 import json
 import os
@@ -117,6 +118,9 @@ class dataset:
             # The persistent workers of a DataLoader must see the next epoch too.
             self._position = torch.zeros(2, dtype=torch.int64, device="cpu").share_memory_()
         _register_with_torch()
+        # Otherwise, each forked worker of a DataLoader would import these in every epoch.
+        for library in ("numpy", "pyarrow.compute"):
+            importlib.import_module(library)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.__dict__.update(state)
@@ -140,6 +144,11 @@ class dataset:
     def __len__(self) -> int:
         """Returns the number of batches that an iteration yields, or of rows if there is no `batch_size`."""
         return self._count_steps() - int(self._position[1])
+
+    @property
+    def row_count(self) -> int:
+        """The number of rows of the table, in all processes together."""
+        return self._row_count
 
     def _count_own_rows(self) -> int:
         size = self._batch_size or 1
@@ -248,10 +257,10 @@ class _EpochOrder:
         parts = []
         for block, (start, end) in zip(blocks.tolist(), itertools.pairwise([*firsts, len(places)]), strict=True):
             rows, permutation = self._open_blocks[block]
-            parts.append(rows.take(permutation[places[start:end] - self._block_starts[block]]))
+            parts.append(_take(rows, permutation[places[start:end] - self._block_starts[block]]))
             self._lane_blocks[lanes[by_place[start:end]]] = block
         self._open_blocks = {block: self._open_blocks[block] for block in set(self._lane_blocks.tolist()) - {-1}}
-        return pa.concat_tables(parts).take(np.argsort(by_place)).combine_chunks().to_batches()[0]
+        return _take(pa.concat_tables(parts), np.argsort(by_place)).combine_chunks().to_batches()[0]
 
     def _open(self, blocks: list[int]) -> None:
         import numpy as np
@@ -268,6 +277,28 @@ class _EpochOrder:
             self._open_blocks[block] = (rows.select(self._columns or rows.column_names), permutation)
 
 
+def _take(rows: pa.Table, indices: np.ndarray[Any, Any]) -> pa.Table:
+    """Selects rows. Like `_to_numpy`, it avoids pyarrow's own conversion, which imports pandas into every process."""
+    import pyarrow as pa
+
+    return rows.take(pa.Array.from_buffers(pa.int64(), len(indices), [None, pa.py_buffer(indices.astype("int64"))]))
+
+
+def _to_numpy(values: pa.Array) -> np.ndarray[Any, Any]:
+    """Returns a copy of values for which `_is_numeric` holds."""
+    import numpy as np
+    import pyarrow as pa
+
+    if pa.types.is_boolean(values.type):
+        return _to_numpy(values.cast(pa.uint8())).view(bool)
+    kind = "f" if pa.types.is_floating(values.type) else "i" if pa.types.is_signed_integer(values.type) else "u"
+    buffer = np.frombuffer(values.buffers()[1] or b"", f"{kind}{values.type.byte_width}", values.offset + len(values))
+    array = buffer[values.offset :].copy()
+    if values.null_count:
+        array[_to_numpy(values.is_null())] = np.nan
+    return array
+
+
 def _is_numeric(values: pa.Array) -> bool:
     """Returns whether NumPy can hold the values. A missing float becomes NaN."""
     import pyarrow as pa
@@ -278,16 +309,17 @@ def _is_numeric(values: pa.Array) -> bool:
 
 def _convert_to_values(column: pa.Array) -> list[Any]:
     """Returns Python values, with a NumPy array for each list of numbers."""
-    import numpy as np
     import pyarrow as pa
 
     if not pa.types.is_list(column.type) or not _is_numeric(column.flatten()):
         values: list[Any] = column.to_pylist()
         return values
-    lengths = column.value_lengths()
-    items = column.flatten().to_numpy(zero_copy_only=False, writable=True)
-    lists = np.split(items, np.cumsum(lengths.fill_null(0).to_numpy())[:-1])
-    return [None if length is None else row for length, row in zip(lengths.to_pylist(), lists, strict=True)]
+    lengths = column.value_lengths().to_pylist()
+    items = _to_numpy(column.flatten())
+    if lengths[0] and lengths.count(lengths[0]) == len(lengths):
+        return list(items.reshape(len(lengths), -1))
+    ends = itertools.accumulate(length or 0 for length in lengths)
+    return [None if length is None else items[end - length : end] for length, end in zip(lengths, ends, strict=True)]
 
 
 def _convert_to_array(column: pa.Array) -> Any:
@@ -296,9 +328,9 @@ def _convert_to_array(column: pa.Array) -> Any:
     import pyarrow as pa
 
     if _is_numeric(column):
-        return column.to_numpy(zero_copy_only=False, writable=True)
+        return _to_numpy(column)
     if pa.types.is_list(column.type) and not column.null_count:
-        lengths = np.diff(column.offsets.to_numpy())
+        lengths = np.diff(_to_numpy(column.offsets))
         if (lengths == lengths[0]).all() and isinstance(items := _convert_to_array(column.flatten()), np.ndarray):
             return items.reshape(len(column), lengths[0], *items.shape[1:])
     return _convert_to_values(column)

@@ -4,12 +4,14 @@ import json
 import os
 import re
 import signal
+import sys
 from pathlib import Path
 
 import deltalake
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
+from elastic_cluster import ElasticCluster
 from script_case import ScriptCase
 from standing_cluster import StandingCluster, is_running, list_descendants
 
@@ -77,6 +79,7 @@ class Variables(ScriptCase):
             (lone_commit, {"processes": 2, "processes_per_node": 1}, {}, "every process must call it"),
             ("sheaf.dataset('rows')", {}, {}, "add `rows` to `script.tables`"),
             ("sheaf.dataset()", {"tables": ["a", "b"]}, two_tables, "name one of its tables: a, b"),
+            ("sheaf.dataset()", {"tables": "a"}, two_tables, "name one of its tables: a"),
             ("sheaf.dataset('a', batch_size=9, drop_last=True)", {"tables": "a"}, two_tables, "leaves no batch"),
             ("Path('net.pt').touch()", {}, {"publish": {}}, "(?s)has created: net.pt.*no file to `output`"),
             ("", {"processes": 3}, {}, "room for 2 of its processes"),
@@ -85,7 +88,7 @@ class Variables(ScriptCase):
         ]:
             with self.subTest(message):
                 job = self.write_job(source, sections, **script)
-                self.assertRegex(self.sheaf(f"run {job} --threads 2", code=(1, 2)).stderr, message)
+                self.assertRegex(self.sheaf(f"run {job} --threads 2", code=(1, 2, 8)).stderr, message)
 
         job = self.write_job("", file="absent.py")
         self.assertIn("`absent.py` is not in `python.code`", self.sheaf(f"plan {job}", code=2).stderr)
@@ -149,6 +152,7 @@ class Rows(ScriptCase):
             "data": [b"\xff", b"", None],
         }
         columns |= {"pixels": [[0.5, 1.0]] * 3, "tokens": [[1], [], [2, 3]], "gaps": [[1], None, [2]]}
+        columns |= {"flag": [True, False, True], "share": [0.5, None, -1.0]}
         deltalake.write_deltalake(self.directory / "lake", pa.table({"id": [0]}))
         deltalake.write_deltalake(self.directory / "lake", pa.table(columns), mode="overwrite", schema_mode="overwrite")
         source = """
@@ -157,14 +161,17 @@ class Rows(ScriptCase):
             show = lambda value: repr(value.tolist() if hasattr(value, "tolist") else value)
             save("batch", {name: [show(values[i]) for i in by_id] for name, values in batch.items()})
             save("shapes", [batch["pixels"].shape, len(list(sheaf.dataset(batch_size=2, drop_last=True)))])
+            save("total", [sheaf.dataset(batch_size=2).row_count, "pandas" in sys.modules])
             save("held", [[row["id"], row["text"]] for row in sheaf.dataset("held", shuffle=False)])
         """
         tables = {"lake": "lake", "held": {"sql": "SELECT id, text FROM lake WHERE id = 1"}}
         sections = {"tables": tables, "prepare": "SELECT * FROM lake", "publish": {"alias": "candidate"}}
         found = self.run_script(source, sections, tables=["held"])
 
+        columns["share"][1] = float("nan")
         self.assertEqual(found["batch"], {name: list(map(repr, values)) for name, values in columns.items()})
         self.assertEqual((found["shapes"], found["held"]), ([[3, 2], 1], [[1, "ä"]]))
+        self.assertEqual(found["total"], [3, False])
         model = json.loads(self.sheaf("models show tuned@candidate -o json").stdout)
         self.assertEqual((model["version"], model["result"]["table_versions"]["lake"]["version"]), (1, 1))
         self.assertEqual(sorted(model["files"]), ["batch", "held", "shapes"])
@@ -198,6 +205,27 @@ class Registry(ScriptCase):
 
         self.assertIn("not empty", self.sheaf("models export tuned --format folder --out copy", code=1).stderr)
         self.assertIn("--format folder", self.sheaf("models export tuned --out tuned.onnx", code=2).stderr)
+
+    def test_a_checkpoint_keeps_its_times_and_is_not_lost_without_an_output(self):
+        source = """
+            if os.environ["TORCHELASTIC_RESTART_COUNT"] == "0":
+                for step in (500, 1000):
+                    time.sleep(0.1)
+                    Path(f"checkpoints/step_{step}").mkdir(parents=True)
+                    Path(f"checkpoints/step_{step}/state").write_text(str(step))
+                sheaf.commit_checkpoint()
+                sys.exit(1)
+            newest = max(Path("checkpoints").iterdir(), key=os.path.getmtime)
+            Path("checkpoints/resumed").write_text(json.dumps(newest.name))
+            sheaf.commit_checkpoint()
+        """
+        expected = {"step_500/state": 500, "step_1000/state": 1000, "resumed": "step_1000"}
+        self.assertEqual(self.run_script(source, restarts=1), expected)
+
+        failure = self.sheaf(f"run {self.write_job(source, {'publish': {}}, restarts=1)}", code=8)
+        job = re.search(r"sheaf\s+models\s+export\s+(\w+)", failure.stdout + failure.stderr)[1]
+        self.assertEqual(self.read_output(job), expected)
+        self.assertEqual(json.loads(self.sheaf("models list -o json").stdout), [])
 
 
 class Faults(ScriptCase):
@@ -237,7 +265,7 @@ class Faults(ScriptCase):
         cluster = self.start_cluster(coordinators=3)
         self.assert_resumed(cluster, self.inject_fault(cluster, self.write_sums(), "coordinator_failover"))
 
-    def test_a_retry_and_a_restart_continue_after_a_failure_of_the_script(self):
+    def test_a_retry_and_a_restart_continue_after_a_failure_of_the_script_in_full_tier(self):
         cluster = self.start_cluster()
         (self.directory / "fault").touch()
         failed = cluster.submit(self.write_sums())
@@ -280,3 +308,27 @@ class Faults(ScriptCase):
             for worker in cluster.workers:
                 cluster.kill(worker)
             cluster.wait_for_exit(list_daemons())
+
+
+class Autoscaling(ScriptCase):
+    def test_the_cluster_grows_for_a_gang_unless_it_can_never_hold_it(self):
+        workers = {"max": 2, "idle": "1s", "threads": 1, "memory": "1GiB", "python": {"interpreter": sys.executable}}
+        with ElasticCluster(self.directory, provider="local", workers=workers) as cluster:
+            failed = cluster.finish(cluster.submit(self.write_job("", processes=3)), "failed")
+            self.assertIn("room for 2 of the script's 3 processes", failed["error"])
+            self.assertEqual(cluster.peak, 1)
+
+            cluster.finish(cluster.submit(self.write_job("save(str(RANK), WORLD)", {"publish": {}}, processes=2)))
+            self.assertEqual(self.read_output("tuned", cluster), {"0": 2, "1": 2})
+            cluster.wait_for_workers(0)
+
+    def test_a_gang_beyond_its_budget_fails_when_it_loses_a_worker_in_full_tier(self):
+        workers = {"max": 2, "threads": 1, "price_per_hour": 3600, "python": {"interpreter": sys.executable}}
+        with ElasticCluster(self.directory, provider="local", workers=workers) as cluster:
+            cluster.run(f"namespaces create red --allow {self.directory} --allow-python")
+            job = cluster.submit(self.write_job("print('up'); time.sleep(600)", processes=2), "--namespace red")
+            cluster.wait_until(lambda: "[rank 1] up" in cluster.run(f"jobs logs {job}").stdout, "the gang")
+            cluster.run("namespaces update red --monthly-budget 0.01")
+            cluster.wait_until(lambda: cluster.ask("usage")["total"]["cost"] > 0.01, "the spent budget")
+            os.kill(cluster.list_launched()[0], signal.SIGKILL)
+            self.assertIn("budget", cluster.finish(job, "failed")["error"])

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::value::RawValue;
 use sheaf_cluster_scheduler::id::FencingToken;
-use sheaf_data_features::script::folder::{FolderChanges, StoredCheckpoint, StoredFolder};
+use sheaf_data_features::script::folder::{FolderChanges, StoredCheckpoint};
 use sheaf_data_features::script::messages::{AgentRequest, NodeCommand, NodeReport, NodeStart, ScriptPlan};
 use sheaf_data_storage::documents::DocumentStore;
 use sheaf_data_storage::json_store::JsonStore;
@@ -137,7 +137,7 @@ impl ScriptNode {
         };
 
         let (requests, mut inbox) = mpsc::channel(1);
-        let call = self.start_call(host, &plan, &checkpoint.folder, AgentCallback(requests))?;
+        let call = self.start_call(host, &plan, &checkpoint, AgentCallback(requests))?;
         // The inbox closes when the call ends.
         while let Some((request, payloads, reply)) = inbox.recv().await {
             // The call waits for the answer, so sending cannot fail.
@@ -153,7 +153,7 @@ impl ScriptNode {
         &self,
         host: Arc<PythonHost>,
         plan: &ScriptPlan,
-        checkpoint: &StoredFolder,
+        checkpoint: &StoredCheckpoint,
         callback: AgentCallback,
     ) -> Result<oneshot::Receiver<Result<UserCodeReply, UserCodeError>>, ExecutionError> {
         let arguments =

@@ -184,6 +184,9 @@ fn training_job(record: &ModelRecord, reference: &str) -> Result<Job, CommandErr
             table.path = location;
         }
     }
+    if job.script.is_some() {
+        return Err(CommandError::usage(format!("{reference} is the output of a script; run its job file again instead")));
+    }
     let train = job
         .train
         .as_mut()

@@ -69,7 +69,7 @@ pub(super) async fn run(
     driver: &JobDriver,
     plan: &ScriptPlan,
     plan_file: String,
-    mut checkpoints: ScriptCheckpoints,
+    checkpoints: &mut ScriptCheckpoints,
 ) -> Result<StoredFolder, ExecutionError> {
     let script = &plan.script;
     let request = GangRequest {
@@ -105,7 +105,7 @@ pub(super) async fn run(
         gang.send_command(token, NodeCommand::Start(start));
 
         let commits_before = checkpoints.count;
-        let cause = match run_attempt(driver, &mut gang, (token, &nodes), &mut checkpoints, &request).await? {
+        let cause = match run_attempt(driver, &mut gang, (token, &nodes), checkpoints, &request).await? {
             AttemptEnd::Finished(files) => return Ok(files.select_output(script)),
             AttemptEnd::Failed(error) if failures == script.restarts => return Err(error),
             AttemptEnd::Failed(error) => {

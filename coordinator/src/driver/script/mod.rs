@@ -3,6 +3,7 @@
 mod checkpoints;
 mod gang;
 
+use serde::{Deserialize, Serialize};
 use sheaf_cluster_scheduler::stage::StagePlan;
 use sheaf_data_features::plan::plan;
 use sheaf_data_features::script::folder::{FolderArtifact, StoredFolder};
@@ -14,7 +15,7 @@ use sheaf_data_storage::documents::join;
 use sheaf_errors::{ExecutionError, JobError};
 use sheaf_job_spec::Job;
 use sheaf_job_spec::script::ScriptSpec;
-use sheaf_model_registry::job_result::{JobResult, ResultState};
+use sheaf_model_registry::job_result::ResultState;
 use sheaf_model_registry::models::ModelRecord;
 use sheaf_numeric::canonical_json::hash_bytes;
 
@@ -23,6 +24,14 @@ use super::forecast::{CheckedRows, prepare_and_check};
 use super::job_report::{JobReportBuilder, describe_failed_checks};
 use super::job_rows::describe_recipe;
 use super::{DatasetRole, DriverOutput, JobDriver, phases, publish, user_code, write_section};
+
+/// The outcome of the `train` phase.
+#[derive(Serialize, Deserialize)]
+struct ScriptOutput {
+    folder: StoredFolder,
+    /// Whether the script has written no output, so that the files are those of its last checkpoint.
+    is_checkpoint: bool,
+}
 
 /// Runs all phases of a job that has a script.
 pub(super) async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, ExecutionError> {
@@ -47,11 +56,12 @@ pub(super) async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutpu
     prepare_tables(driver, job, script, &mut tables, &mut report).await?;
     report.recipe = Some(describe_recipe(job));
 
-    let plan = ScriptPlan { script: script.clone(), environment: job.python_environment(), seed: job.seed, tables };
-    let folder = train(driver, &plan, &report.data_fingerprint).await?;
+    let has_prepare = job.prepare.is_some();
+    let plan = ScriptPlan { script: script.clone(), environment: job.python_environment(), seed: job.seed, tables, has_prepare };
+    let ScriptOutput { folder, is_checkpoint } = train(driver, &plan, &report.data_fingerprint).await?;
     let packages = python.map(|python| python.packages).unwrap_or_default();
     let artifact = FolderArtifact { format_version: FolderArtifact::FORMAT_VERSION, folder, packages };
-    Ok(DriverOutput { result: publish_folder(driver, job, script, &artifact, report).await?, violation: None })
+    publish_folder(driver, job, script, &artifact, is_checkpoint, report).await
 }
 
 /// Appends the script's further tables to the prepared rows, and includes them in the fingerprint of the data.
@@ -98,39 +108,55 @@ async fn write_blocks(driver: &mut JobDriver, name: Option<String>, dataset: Dat
 }
 
 /// Runs the `train` phase, and returns the script's output.
-async fn train(driver: &mut JobDriver, plan: &ScriptPlan, data_fingerprint: &str) -> Result<StoredFolder, ExecutionError> {
+async fn train(driver: &mut JobDriver, plan: &ScriptPlan, data_fingerprint: &str) -> Result<ScriptOutput, ExecutionError> {
     if let Some(output) = driver.enter_phase("train", &plan.script.file).await? {
         return Ok(output);
     }
     let plan_file = format!("{}/script.json", driver.run_directory());
     driver.context.registry.json_store().write(&plan_file, plan).await?;
 
-    let checkpoints = ScriptCheckpoints::open(driver, plan, data_fingerprint).await?;
-    let output = Box::pin(gang::run(driver, plan, plan_file, checkpoints)).await?;
+    let mut checkpoints = ScriptCheckpoints::open(driver, plan, data_fingerprint).await?;
+    let mut folder = Box::pin(gang::run(driver, plan, plan_file, &mut checkpoints)).await?;
+    let is_checkpoint = folder.0.is_empty();
+    if is_checkpoint {
+        folder = checkpoints.preserve(&plan.script.checkpoints, &driver.context.documents).await?;
+    }
+    let output = ScriptOutput { folder, is_checkpoint };
     driver.finish_phase(&output).await?;
     Ok(output)
 }
 
-/// Runs the `publish` phase, unless the script has no output.
+/// Runs the `publish` phase. A checkpoint may not be the final state, so it is only stored with the job.
 async fn publish_folder(
     driver: &mut JobDriver,
     job: &Job,
     script: &ScriptSpec,
     artifact: &FolderArtifact,
+    is_checkpoint: bool,
     mut report: JobReportBuilder,
-) -> Result<JobResult, ExecutionError> {
-    let state = ResultState::Succeeded;
-    if artifact.folder.0.is_empty() {
-        let message = format!("the script has written no file to `{}`, so the job has no model", script.output);
-        let hint = "set `script.output` to the folder or file in which the script saves its model";
-        if job.publish.is_some() {
-            return Err(JobError::at("script.output", message).hint(hint).into());
+) -> Result<DriverOutput, ExecutionError> {
+    let mut violation = None;
+    if is_checkpoint {
+        let outcome = match artifact.folder.0.is_empty() {
+            true => "the job has no model".to_owned(),
+            false => format!("its last checkpoint is kept for `sheaf models export {} --format folder`", driver.job),
+        };
+        let message = format!(
+            "the script has written no file to `{}`, so {outcome}; set `script.output` to the folder or file in which it \
+             saves its model",
+            script.output
+        );
+        match job.publish {
+            Some(_) => violation = Some(message),
+            None => driver.warn(message),
         }
-        driver.warn(format!("{message}; {hint}"));
-        return Ok(report.build_result(driver, job, state));
+    }
+    let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };
+    if artifact.folder.0.is_empty() {
+        return Ok(DriverOutput { result: report.build_result(driver, job, state), violation });
     }
     if let Some(result) = publish::enter_publish_phase(driver).await? {
-        return Ok(result);
+        return Ok(DriverOutput { result, violation });
     }
 
     report.sha256 = artifact.sha256()?;
@@ -138,10 +164,10 @@ async fn publish_folder(
     let document = driver.context.documents.put(artifact).await?;
     let record = ModelRecord { blobs: artifact.list_blobs(job), ..publish::create_record(driver, job, &report, document, state) };
     driver.context.registry.store_with_job(&record).await?;
-    if let Some(section) = &job.publish {
+    if let (Some(section), None) = (&job.publish, &violation) {
         driver.decide_commit(None).await?;
         publish::register(driver, job, section.model.as_ref().unwrap_or(&job.name), record, &mut report).await?;
     }
     driver.finish_phase(&report.build_result(driver, job, state)).await?;
-    Ok(report.build_result(driver, job, state))
+    Ok(DriverOutput { result: report.build_result(driver, job, state), violation })
 }

@@ -31,6 +31,8 @@ pub struct StoredFolder(pub BTreeMap<String, StoredFile>);
 pub struct StoredCheckpoint {
     /// The checkpoints and the output so far, by their paths in the working directory.
     pub folder: StoredFolder,
+    /// The modification time of each file in nanoseconds, by which many scripts find their newest checkpoint.
+    pub modified: BTreeMap<String, i64>,
 }
 
 /// The changes to one node's copy of a folder.
@@ -38,6 +40,8 @@ pub struct StoredCheckpoint {
 pub struct FolderChanges {
     /// The new and the modified files.
     pub written: StoredFolder,
+    /// Their modification times, in nanoseconds.
+    pub modified: BTreeMap<String, i64>,
     /// The files and the directories that no longer exist.
     pub removed: BTreeSet<String>,
 }
@@ -52,11 +56,17 @@ impl StoredFolder {
         }
     }
 
-    /// Returns the output of a script whose working directory this is. A single file keeps its name.
-    pub fn select_output(self, script: &ScriptSpec) -> Self {
+    /// Returns the output of a script whose working directory this is.
+    pub fn select_output(mut self, script: &ScriptSpec) -> Self {
+        self.0.retain(|name, _| !Path::new(name).starts_with(&script.checkpoints));
+        self.select(&script.output)
+    }
+
+    /// Returns the files of an inner folder. A single file keeps its name.
+    pub fn select(self, folder: &str) -> Self {
         let select = |(name, file): (String, StoredFile)| {
             let path = Path::new(&name);
-            let inner = path.strip_prefix(&script.output).ok().filter(|_| !path.starts_with(&script.checkpoints))?;
+            let inner = path.strip_prefix(folder).ok()?;
             let inner = if inner.as_os_str().is_empty() { path.file_name()? } else { inner.as_os_str() };
             Some((inner.to_str()?.to_owned(), file))
         };
@@ -136,6 +146,7 @@ mod tests {
         FolderChanges {
             written: StoredFolder(written.iter().map(to_file).collect()),
             removed: removed.iter().map(|name| (*name).to_owned()).collect(),
+            modified: BTreeMap::new(),
         }
     }
 

@@ -32,6 +32,8 @@ pub struct ScriptPlan {
     pub seed: u64,
     /// The rows.
     pub tables: Vec<BlockTable>,
+    /// Whether the first of them are those of a `prepare` query, and not of the job's last table.
+    pub has_prepare: bool,
 }
 
 /// The start of one attempt.

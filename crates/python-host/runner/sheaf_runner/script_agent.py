@@ -111,10 +111,8 @@ class _BlockReader:
             fix = f"add `{name}` to `script.tables`" if name else "add `tables` or `prepare` to the job"
             raise ValueError(f"the job has not prepared these rows; {fix}")
         found = self._plan["tables"][names.index(name)]
-        is_last_table = any(
-            table["name"] and table["directory"] == found["directory"] for table in self._plan["tables"]
-        )
-        if name is None and is_last_table and len(names) > 2:
+        has_others = any(table["directory"] != found["directory"] for table in self._plan["tables"])
+        if name is None and has_others and not self._plan["has_prepare"]:
             raise ValueError(f"the job has no `prepare`, so name one of its tables: {', '.join(names[1:])}")
         shards = found["shards"]
         index = {
@@ -161,7 +159,7 @@ class _Node:
 
     def run(self) -> dict[str, Any]:
         self._create_directory()
-        self._files.restore(self._request.arguments["checkpoint"])
+        self._files.restore(**self._request.arguments["checkpoint"])
         nodes = self._exchange_ports()
         for host, ports in nodes[self._number + 1 :][:1]:
             _check_route(host, ports[0])

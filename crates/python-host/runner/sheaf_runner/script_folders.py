@@ -59,8 +59,9 @@ class SyncedFolder:
                 raise UserError(f"the checkpoints and the output have more than {_MAX_FILES} files; use archives")
         return versions
 
-    def restore(self, files: dict[str, Any]) -> None:
-        """Writes the files of a checkpoint."""
+    def restore(self, folder: dict[str, Any], modified: dict[str, int]) -> None:
+        """Writes the files of a checkpoint with their times. The oldest go first, which orders `st_ctime` too."""
+        files = {name: folder[name] for name in sorted(folder, key=modified.__getitem__)}
         hashes = [part for file in files.values() for part in file["parts"]]
         batches = (hashes[start : start + _PARTS_PER_MESSAGE] for start in range(0, len(hashes), _PARTS_PER_MESSAGE))
         parts = (part for batch in batches for part in self._call_host({"read_checkpoint": batch}))
@@ -69,6 +70,8 @@ class SyncedFolder:
             path.parent.mkdir(parents=True, exist_ok=True)
             with open(path, "wb") as stream:
                 stream.writelines(next(parts) for _ in file["parts"])
+            for touched in [Path(name), *Path(name).parents[:-1]]:
+                os.utime(self._root / touched, ns=(modified[name], modified[name]))
         self._synced = self._scan()
 
     def store_changes(self, is_final: bool) -> dict[str, Any]:
@@ -87,7 +90,9 @@ class SyncedFolder:
 
         removed = {self._find_removed_ancestor(name) for name in self._synced.keys() - versions.keys()}
         self._synced = versions
-        return {"written": {name: written[name] for name in changed if name in written}, "removed": sorted(removed)}
+        written = {name: written[name] for name in changed if name in written}
+        modified = {name: versions[name][1] for name in written}
+        return {"written": written, "modified": modified, "removed": sorted(removed)}
 
     def _is_output(self, name: str) -> bool:
         """Returns whether a file belongs to the model."""

@@ -173,7 +173,7 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job:
     if Path::new(&script.output).starts_with(&script.checkpoints) {
         reader
             .error_at("script.output", format!("the output is within the folder of the checkpoints, `{}`", script.checkpoints))
-            .set_hint("set `script.checkpoints` to another folder");
+            .set_hint("set `script.checkpoints` to a name that the script does not use; a commit also stores the output");
     }
     if job.python.as_ref().is_none_or(|python| python.code.is_none()) {
         reader.error_at("script.file", "a script needs `python.code`").set_hint("name its folder, as in `python: {code: src/}`");
