@@ -117,7 +117,7 @@ def _list_global_names(table: symtable.SymbolTable) -> Iterator[str]:
         yield from _list_global_names(child)
 
 
-def _find_definition(value: Any) -> tuple[ast.FunctionDef | ast.ClassDef, dict[str, Any]]:
+def _find_definition(value: Any) -> tuple[ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef, dict[str, Any]]:
     """Returns the statement that defines an object, and the variables that are visible to it.
 
     A class is found through its methods, because `inspect.getsource` cannot find classes of a notebook.
@@ -128,7 +128,7 @@ def _find_definition(value: Any) -> tuple[ast.FunctionDef | ast.ClassDef, dict[s
     for function in functions:
         lines = linecache.getlines(function.__code__.co_filename, function.__globals__)
         for node in ast.walk(ast.parse("".join(lines))):
-            if not isinstance(node, (ast.FunctionDef, ast.ClassDef)) or node.name != name:
+            if not isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)) or node.name != name:
                 continue
             start = min([node.lineno, *(decorator.lineno for decorator in node.decorator_list)])
             # The statement of a function that was wrapped afterwards lacks the wrapper.

@@ -116,6 +116,14 @@ class Jobs(Case):
         self.assertRaisesRegex(sheaf.SheafError, "allow.python", imported.predict, rows)
         pd.testing.assert_frame_equal(sheaf.model(imported.reference, allow_python=True).predict(rows), expected)
 
+    def test_a_function_can_be_a_coroutine(self):
+        async def shout(word: str) -> str:
+            return word.upper()
+
+        tables = {"words": pd.DataFrame({"word": ["a", "b"]})}
+        job = sheaf.Job(tables=tables, functions={"shout": shout}, prepare="SELECT shout(word) AS loud FROM words")
+        self.assertCountEqual(job.prepared().to_pylist(), [{"loud": "A"}, {"loud": "B"}])
+
     def test_a_table_can_be_a_function(self):
         returns = {"country": "utf8", "total": "int64"}
         totals = {"python": count_items, "from": "orders", "by": "country", "order": "order_id", "returns": returns}

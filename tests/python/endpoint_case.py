@@ -12,6 +12,7 @@ from standing_cluster import FaultCase, StandingCluster
 CODE = """
 import asyncio
 import os
+import random
 import socket
 
 
@@ -46,6 +47,33 @@ def ask_batch(batch: dict, *, port):
 
 def ask_reversed(batch: dict, *, port):
     return ask_batch({"prompt": batch["prompt"][::-1]}, port=port)
+
+
+def sort_by_length(batch: dict, *, port):
+    order = sorted(range(len(batch["prompt"])), key=lambda row: -len(batch["prompt"][row]))
+    return {"number": batch["id"][order], "answer": batch["prompt"][order] + "!"}
+
+
+class Client:
+    def __init__(self, port):
+        self.port, self.loop = port, asyncio.get_running_loop()
+
+    async def __call__(self, prompt: str, unused: int = 0, language: str | None = None):
+        assert self.loop is asyncio.get_running_loop() and (unused, language) == (0, "de")
+        return await ask(prompt, port=self.port)
+
+
+async def ask_in_parts(batch: dict, *, port):
+    for prompt in batch["prompt"]:
+        yield {"prompt": [prompt], "answer": [await ask(prompt, port=port)]}
+
+
+class Sample:
+    def __init__(self, port):
+        pass
+
+    def __call__(self, prompt: str):
+        return str(random.getrandbits(60))
 """
 
 Call = collections.namedtuple("Call", "time worker prompt")

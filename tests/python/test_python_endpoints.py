@@ -49,6 +49,15 @@ class Limits(EndpointCase):
         self.run_job(self.write_job("function", "ask_blocking", rate_limit="1800/min"))
         self.assertGreater(self.endpoint.calls[-1].time - self.endpoint.calls[0].time, 0.8)
 
+    def test_asynchronous_classes_and_generators(self):
+        self.start_cluster(1)
+        self.prompts = ["p1", "p2"]
+        pd.DataFrame({"prompt": self.prompts, "language": "de"}).to_parquet(self.directory / "prompts.parquet")
+        for call in ("Client", "ask_in_parts"):
+            with self.subTest(call):
+                self.run_job(self.write_job("table", call, deterministic=False))
+                self.assertCountEqual(self.endpoint.take_prompts(), list(self.read_answers()))
+
     def test_a_limit_asks_for_at_most_one_batch(self):
         cluster = self.start_cluster(2)
         self.write_prompts(range(1000))
@@ -83,6 +92,28 @@ class Limits(EndpointCase):
                 self.assertIn(message, " ".join((done.stdout + done.stderr).split()))
 
 
+class Samples(EndpointCase):
+    def test_a_row_is_sampled_once_and_each_process_draws_other_numbers(self):
+        cluster = self.start_cluster(2)
+        self.write_prompts(range(200))
+        line = f"sql --job {self.write_job('function', 'Sample', batch_size=10)} -o csv"
+        once = "SELECT answer FROM answers WHERE length(answer) BETWEEN 1 AND 19"
+        answers = [answer for _ in range(2) for answer in cluster.run(f"{line} '{once}'").stdout.split()[1:]]
+        self.assertEqual(len(set(answers)), 400)
+
+        for twice in [
+            "SELECT ask(prompt) FROM prompts WHERE length(ask(prompt)) > 4",
+            "SELECT prompt FROM prompts WHERE length(ask(prompt)) BETWEEN 3 AND 6",
+            "SELECT * FROM answers WHERE length(prompt) = 2 UNION ALL SELECT * FROM answers",
+        ]:
+            with self.subTest(twice):
+                done = cluster.run(f"{line} '{twice}'", code=None)
+                self.assertIn("would ask it twice", " ".join(done.stderr.split()))
+
+        preview = cluster.run("data head ask.yaml --after features", code=2)
+        self.assertIn("choose the number with --fit-rows", " ".join(preview.stderr.split()))
+
+
 class StoredResults(EndpointCase):
     def test_a_failed_row_does_not_repeat_the_others(self):
         cluster = self.start_cluster(1)
@@ -96,10 +127,46 @@ class StoredResults(EndpointCase):
         self.assertCountEqual(self.endpoint.take_prompts(), [*self.prompts, "p80"])
 
         self.endpoint.accepts = lambda prompt, _: prompt != "p80"
-        self.run_job(self.write_job("table", max_error_fraction=0.1))
+        self.run_job(self.write_job("table", keep_results=True), code=1)
+        self.run_job(self.write_job("table", keep_results=True, max_error_fraction=0.1))
         rows = pd.read_parquet(self.directory / "out").set_index("prompt")
         self.assertEqual(rows.error.dropna().to_dict(), {"p80": "OSError: status 429"})
-        self.assertCountEqual(self.endpoint.take_prompts(), self.prompts)
+        self.assertCountEqual(self.endpoint.take_prompts(), [*self.prompts, "p80"])
+
+    def test_a_retry_after_too_many_failed_rows_asks_only_for_those(self):
+        cluster = self.start_cluster(1)
+        self.write_prompts(range(100))
+        self.endpoint.accepts = lambda _, number: number <= 90
+        job = cluster.submit(self.write_job("table", max_error_fraction=0.01))
+        self.assertIn("max_error_fraction", cluster.finish(job, "failed")["error"])
+        failed = self.endpoint.take_prompts()[90:]
+        cluster.run(f"jobs retry {job} --watch")
+        self.read_answers()
+        self.assertCountEqual(self.endpoint.take_prompts(), failed)
+
+    def test_finished_rows_are_saved_while_another_one_hangs(self):
+        cluster, released = self.start_cluster(1), threading.Event()
+        self.addCleanup(released.set)
+        self.write_prompts(range(20))
+        self.endpoint.accepts = lambda prompt, _: prompt != "p3" or released.wait()
+        job = cluster.submit(self.write_job("function"))
+        cluster.wait_until(lambda: list(cluster.root.glob("store/jobs/*/results/python/*.0")), "saved rows")
+        cluster.run(f"jobs cancel {job}")
+        cluster.finish(job, "cancelled")
+        released.set()
+        cluster.run(f"jobs retry {job} --watch")
+        self.read_answers()
+        self.assertLess(len(self.endpoint.calls), 2 * len(self.prompts))
+
+    def test_reordered_rows_are_not_kept_although_their_key_has_another_name_and_type(self):
+        self.start_cluster(1)
+        rows = pd.DataFrame({"id": range(12), "prompt": ["p" * length for length in range(12)]})
+        rows.astype({"id": "int32"}).to_parquet(self.directory / "prompts.parquet")
+        job_file = self.write_job(
+            "table", "sort_by_length", returns={"number": "int64", "answer": "utf8"}, keep_results=True
+        )
+        done = self.run_job(job_file, code=None)
+        self.assertIn("`id` in another order", " ".join((done.stdout + done.stderr).split()))
 
     def test_kept_results_serve_the_next_job_until_they_are_removed(self):
         self.check_kept_results("function", "ask", rows=500)

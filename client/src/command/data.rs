@@ -138,8 +138,17 @@ impl PreviewData {
         let mut subject = match requested_stage(stage_args)? {
             Some(PreviewStage::Prepare) => PreviewSubject::Prepared(self.job(now_ns)?),
             Some(PreviewStage::Features) => {
+                let job = self.job(now_ns)?;
+                if let Some(function) = job.python_calls().find(|call| call.settings.is_costly() && stage_args.fit_rows.is_none())
+                {
+                    return Err(CommandError::usage(format!(
+                        "this preview would call `{}` for up to {DEFAULT_FIT_ROWS} rows, and keep none of the results; \
+                         choose the number with --fit-rows",
+                        function.call
+                    )));
+                }
                 let fit_rows = Some(stage_args.fit_rows.unwrap_or(DEFAULT_FIT_ROWS)).filter(|rows| *rows > 0);
-                PreviewSubject::Features { job: self.job(now_ns)?, fit_rows }
+                PreviewSubject::Features { job, fit_rows }
             }
             // A name of the catalog may be that of a view.
             None if self.table(args.table.as_deref())?.path.starts_with(sheaf_job_spec::catalog::TABLE_SCHEME) => {

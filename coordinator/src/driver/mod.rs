@@ -331,8 +331,8 @@ impl JobDriver {
             (JobRequest::Run { job }, None) => run::run(&mut driver, &job).await,
             (JobRequest::Predict(request), _) => predict::run(&mut driver, &request).await,
         }?;
-        // This includes a violated check, since a retry would otherwise get the same failed rows.
-        if uses_python {
+        // After a violated check, a retry computes only the failed rows.
+        if uses_python && (output.violation.is_none() || !driver.context.is_durable) {
             user_code::remove_results(&driver).await;
         }
         if driver.python.is_some() {

@@ -227,7 +227,7 @@ impl UserCodeHost for PythonHost {
         };
         let request = UserCodeRequest { callback: request.callback.or(Some(&services)), ..request };
         let respond = || match &stored {
-            Some(stored) => stored.memoize(|| self.run(scope, request)),
+            Some(stored) => stored.memoize(scope.job.as_deref(), || self.run(scope, request)),
             None => self.run(scope, request),
         };
         // A thread of a runtime hands its tasks to another thread first.

@@ -1,6 +1,8 @@
 //! Memoization of replies in a job's directory. The first stored reply wins, so all workers see the same one.
 //!
 //! A call that computes one row at a time also saves *parts* as it goes, from which a later attempt continues.
+//!
+//! A reply with failed rows holds only for the job that stored it. A retry of that job stores the next *generation*.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,6 +12,9 @@ use sheaf_model_spec::user_code::{UserCodeReply, UserCodeRequest};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::store::{BlockingStores, describe_corruption};
+
+/// The result with which a handler marks a reply that has failed rows. It is stored together with the job's ID.
+const FAILED_ROWS: &str = "\"failed rows\"";
 
 /// The files of one request.
 pub(crate) struct StoredCall<'a> {
@@ -32,25 +37,35 @@ impl<'a> StoredCall<'a> {
         Ok(Self { stores, files, name: format!("python/{hash:032x}"), parts: AtomicUsize::new(0) })
     }
 
-    /// Returns the stored reply, or computes and stores it.
+    /// Returns the stored reply for a job, or computes and stores it.
     pub(crate) fn memoize(
         &self,
+        job: Option<&str>,
         compute: impl FnOnce() -> Result<UserCodeReply, UserCodeError>,
     ) -> Result<UserCodeReply, UserCodeError> {
-        if let Some(reply) = self.read_reply()? {
-            return Ok(reply);
+        let own_failure = format!("[{FAILED_ROWS},{}]", serde_json::json!(job));
+        let mut name = self.name.clone();
+        for generation in 2.. {
+            let Some(reply) = self.read_reply(&name)? else { break };
+            let result = reply.result.get();
+            if result == own_failure || !result.starts_with(&format!("[{FAILED_ROWS},")) {
+                return Ok(reply);
+            }
+            name = format!("{}-{generation}", self.name);
         }
+
         let reply = compute()?;
+        let result = if reply.result.get() == FAILED_ROWS { own_failure.as_str() } else { reply.result.get() };
         let payloads: Vec<&[u8]> = reply.payloads.iter().map(Vec::as_slice).collect();
-        match self.stores.create_frame(&self.files, &self.name, reply.result.get().as_bytes(), &payloads)? {
+        match self.stores.create_frame(&self.files, &name, result.as_bytes(), &payloads)? {
             true => Ok(reply),
-            false => self.read_reply()?.ok_or_else(|| describe_corruption(&self.files, &self.name)),
+            false => self.read_reply(&name)?.ok_or_else(|| describe_corruption(&self.files, &name)),
         }
     }
 
-    fn read_reply(&self) -> Result<Option<UserCodeReply>, UserCodeError> {
-        let Some(frame) = self.stores.read_frame(&self.files, &self.name)? else { return Ok(None) };
-        let result = serde_json::from_slice(&frame.json).map_err(|_| describe_corruption(&self.files, &self.name))?;
+    fn read_reply(&self, name: &str) -> Result<Option<UserCodeReply>, UserCodeError> {
+        let Some(frame) = self.stores.read_frame(&self.files, name)? else { return Ok(None) };
+        let result = serde_json::from_slice(&frame.json).map_err(|_| describe_corruption(&self.files, name))?;
         Ok(Some(UserCodeReply { result, payloads: frame.payloads }))
     }
 

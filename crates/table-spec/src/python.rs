@@ -60,7 +60,7 @@ impl PythonCall {
         let default_rows = 4 * self.settings.concurrency.unwrap_or(DEFAULT_CONCURRENCY) as usize;
         let rows = match self.batch_size {
             Some(rows) => rows as usize,
-            None if self.settings == (CallSettings { buckets: self.settings.buckets, ..CallSettings::default() }) => return None,
+            None if !self.settings.is_costly() => return None,
             None => default_rows.min(limit.unwrap_or(usize::MAX)),
         };
         Some(rows.max(1))
@@ -89,6 +89,11 @@ pub struct CallSettings {
 impl CallSettings {
     fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns whether the function has a setting of a paid or slow call, as to an endpoint.
+    pub fn is_costly(&self) -> bool {
+        !Self { buckets: None, ..*self }.is_default()
     }
 }
 

@@ -8,6 +8,7 @@ import inspect
 import itertools
 import json
 import random
+import secrets
 import sys
 import zlib
 from collections.abc import Callable, Iterator
@@ -19,7 +20,7 @@ import pyarrow as pa
 from .arrow_io import read_table, write_table
 from .batch_loop import BatchLoop, is_batch_loop
 from .call_limits import CallLimits
-from .coroutines import resolve
+from .coroutines import call_in_loop, resolve
 from .failed_rows import isolate_failed_rows
 from .inputs import (
     TABLE_KINDS,
@@ -53,7 +54,10 @@ class _UserFunction:
                 arguments.setdefault("files", code)
             _check_call(reference, inspect.signature(target), 0, arguments)
             _seed_generators(reference)
-            target, arguments = target(**arguments), {}
+            construct = functools.partial(target, **arguments)
+            # A client such as aiohttp's can be created only in the event loop that will use it.
+            is_async = inspect.iscoroutinefunction(target.__call__)
+            target, arguments = call_in_loop(construct) if is_async else construct(), {}
         if not callable(target):
             raise UserError(f"`{reference}` is not callable; name a function, or a class with a `__call__` method")
         try:
@@ -122,8 +126,8 @@ class _UserFunction:
             self._row_kinds[columns] = kinds
         return self._row_kinds[columns]
 
-    def find_scalar_columns(self, names: list[str]) -> list[int] | None:
-        """Returns the column of each parameter if a table's function takes single values, which it names by column."""
+    def bind_scalar_columns(self, names: list[str]) -> tuple[Callable[..., Any], list[int]] | None:
+        """Returns a table's function of single values, if it is one, and the columns that its parameters name."""
         required = [parameter for parameter in self._parameters if parameter.default is parameter.empty]
         # The first parameter of another function may be the key of a group, which can have any annotation.
         kinds = (find_input_kind(parameter, InputKind.TABLE) for parameter in reversed(required))
@@ -135,7 +139,12 @@ class _UserFunction:
                 "for a batch, annotate it as pd.DataFrame, pa.Table or dict"
             )
         _check_call(self._reference, self._signature, len(required), self._arguments)
-        return [names.index(parameter.name) for parameter in required]
+        optional = [parameter.name for parameter in self._parameters[len(required) :] if parameter.name in names]
+
+        def call(*values: Any) -> Any:
+            return self.call(*values[: len(required)], **dict(zip(optional, values[len(required) :], strict=True)))
+
+        return call, [names.index(name) for name in [*(parameter.name for parameter in required), *optional]]
 
     def find_group_kind(self) -> tuple[bool, InputKind]:
         """Returns whether a group function takes the key, and the form of its rows."""
@@ -156,6 +165,8 @@ def _check_call(reference: str, signature: inspect.Signature, count: int, argume
     try:
         signature.bind(*range(count), **arguments)
     except TypeError as error:
+        if "self" in signature.parameters:
+            raise UserError(f"`{reference}` is a method; name its class, and call the method `__call__`") from None
         given = f"{count} positional arguments and the `arguments` {list(arguments)}"
         raise UserError(f"cannot call `{reference}{signature}` with {given}: {error}") from None
 
@@ -173,6 +184,11 @@ def _seed_generators(identity: str) -> None:
         tensorflow.random.set_seed(seed)
 
 
+def _seed_call(request: Request, identity: str) -> None:
+    """Seeds a call. A function that samples must not draw the same numbers in each process, or in each attempt."""
+    _seed_generators(secrets.token_hex() if request.arguments.get("is_nondeterministic") else identity)
+
+
 def _list_frameworks() -> list[str]:
     return [name for name in ("numpy", "torch", "tensorflow") if name in sys.modules]
 
@@ -187,7 +203,9 @@ def _respond(request: Request, compute: Callable[[Request, pa.Schema, pa.Table, 
     """Computes the rows that have no kept result. If there are none, the function is not even loaded."""
     rows, schema = simplify_types(read_table(request.payloads[0])), read_table(request.payloads[1]).schema
     result = reuse_kept_rows(request, rows, schema, functools.partial(compute, request, schema))
-    return Reply(payloads=[write_table(result)])
+    has_failed_rows = request.arguments.get("keeps_errors") and result.columns[-1].null_count < len(result)
+    # The host stores a reply with this result only for the current attempt of the job (`memo.rs`).
+    return Reply("failed rows" if has_failed_rows else None, [write_table(result)])
 
 
 def _without_saving(request: Request) -> Request:
@@ -213,9 +231,10 @@ def _compute_rows(request: Request, schema: pa.Schema, batch: pa.Table, position
     function.start_loop()
     if not positions:
         return schema.empty_table()
-    result = _apply_to_rows(request, function, schema, batch, positions)
     if request.arguments.get("is_nondeterministic"):
-        return result
+        _seed_call(request, identity="")
+        return _apply_to_rows(request, function, schema, batch, positions)
+    result = _apply_to_rows(request, function, schema, batch, positions)
 
     def apply(rows: pa.Table) -> pa.Table:
         return _apply_to_rows(_without_saving(request), function, schema, rows, range(len(rows)))
@@ -271,14 +290,15 @@ def map_groups(request: Request) -> Reply:
 def _compute_table(request: Request, schema: pa.Schema, batch: pa.Table, positions: Positions) -> pa.Table:
     function = _load_requested(request)
     declared = schema.remove(len(schema) - 1) if request.arguments.get("keeps_errors") else schema
-    columns = None if request.arguments["by"] else function.find_scalar_columns(batch.column_names)
-    _check_concurrency(request, columns is not None and function.is_async)
-    if columns is not None:
+    bound = None if request.arguments["by"] else function.bind_scalar_columns(batch.column_names)
+    _check_concurrency(request, bound is not None and function.is_async)
+    if bound is not None:
+        call, columns = bound
         convert = functools.partial(convert_records, declared, batch.column_names)
-        row_function = RowFunction(function.call, function.is_async, columns, convert)
+        row_function = RowFunction(call, function.is_async, columns, convert)
 
         def apply() -> pa.Table:
-            _seed_generators(repr(_abbreviate(batch.slice(positions[0], 1))))
+            _seed_call(request, repr(_abbreviate(batch.slice(positions[0], 1))))
             return call_for_rows(request, row_function, batch, positions, schema)
 
         return _apply_checked(request, function, apply)
@@ -329,11 +349,11 @@ def _apply_to_groups(
 
         identity = repr(key or _abbreviate(rows.slice(start, 1)))
         if by or takes_key:
-            _seed_generators(identity)
+            _seed_call(request, identity)
             function.call_with_group([key] if takes_key else [], group, collect)
         else:
             function.start_loop()
-            _seed_generators(identity)
+            _seed_call(request, identity)
             function.call_with_batch(group, collect)
         return pa.concat_tables(tables) if tables else None
 

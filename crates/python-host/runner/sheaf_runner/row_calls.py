@@ -12,9 +12,9 @@ import pyarrow as pa
 from .call_limits import FAULTS, CallLimits
 from .coroutines import resolve
 from .failed_rows import describe_failure, mark_succeeded
-from .protocol import ContextError, Request, UserError
+from .protocol import Request, UserError
 from .results import convert_columns
-from .stored_rows import PartSaver, Positions, RowResults, take_rows
+from .stored_rows import SAVE_INTERVAL_SECONDS, PartSaver, Positions, RowError, RowResults, take_rows
 
 
 @dataclass
@@ -48,10 +48,12 @@ def call_for_rows(
     columns = take_rows(rows.select(function.columns), missing).columns
     inputs = dict(zip(missing, zip(*(column.to_pylist() for column in columns), strict=True), strict=True))
     failures: dict[int, Exception] = {}
+    tolerated: list[int] = []
 
     def fail(position: int, error: Exception) -> None:
         if keeps_errors and not isinstance(error, FAULTS):
             results.add([position], describe_failure(rows.slice(position, 1), schema, error))
+            tolerated.append(position)
         else:
             failures[position] = error
 
@@ -68,9 +70,16 @@ def call_for_rows(
                 saver.add(item[0], value)
 
     async def work_concurrently() -> None:
-        workers = [asyncio.ensure_future(work()) for _ in range(min(limits.concurrency, len(inputs)))]
+        workers = {asyncio.ensure_future(work()) for _ in range(min(limits.concurrency, len(inputs)))}
         try:
-            await asyncio.gather(*workers)
+            # Finished rows are also saved while the others wait for a slow answer or a retry.
+            while workers:
+                ended, workers = await asyncio.wait(
+                    workers, timeout=SAVE_INTERVAL_SECONDS, return_when=asyncio.FIRST_EXCEPTION
+                )
+                await asyncio.gather(*ended)
+                if workers:
+                    saver.flush(saves=True)
         finally:
             # The event loop outlives this request.
             for worker in workers:
@@ -90,11 +99,14 @@ def call_for_rows(
             else:
                 saver.add(position, value)
 
-    saver.flush(saves=bool(failures))
+    saver.flush(saves=bool(failures or tolerated))
     if failures:
         first = min(failures)
         described = ", ".join(f"{value!r:.80}" for value in inputs[first])
-        raise ContextError(f"for the input {described}") from failures[first]
+        # The positions of a probe, which is not stored, are not those of the batch.
+        stored = positions if request.arguments.get("is_stored") else []
+        finished = sorted(set(stored).difference(results.list_missing(stored)))
+        raise RowError(f"for the input {described}", finished, results.collect(finished)) from failures[first]
     return results.collect(positions)
 
 

@@ -5,6 +5,7 @@ The host stores them (`services.rs`), but does not read them.
 
 from __future__ import annotations
 
+import itertools
 import json
 import time
 from collections.abc import Callable, Sequence
@@ -14,9 +15,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from .arrow_io import read_table, write_table
-from .protocol import Request, UserError
+from .failed_rows import mark_succeeded
+from .protocol import ContextError, Request, UserError
 
-_SAVE_INTERVAL_SECONDS = 1.0
+SAVE_INTERVAL_SECONDS = 1.0
+_MIN_KEY_VALUES = 8
 
 Positions = Sequence[int]
 """Rows of a request, in ascending order unless they are the result of concurrent calls."""
@@ -25,6 +28,14 @@ Positions = Sequence[int]
 def take_rows(table: pa.Table, positions: Positions) -> pa.Table:
     """Returns some rows of a table, without copying it if they are all of them."""
     return table if list(positions) == list(range(len(table))) else table.take(pa.array(positions, pa.int64()))
+
+
+class RowError(ContextError):
+    """The failure of one row of a batch, with the results of the rows that have finished."""
+
+    def __init__(self, line: str, positions: Positions, table: pa.Table) -> None:
+        super().__init__(line)
+        self.positions, self.table = positions, table
 
 
 class RowResults:
@@ -68,7 +79,7 @@ class PartSaver:
     def add(self, position: int, value: Any) -> None:
         """Adds the value that the function has returned for a row."""
         self._values[position] = value
-        if self._call_host and time.monotonic() - self._saved_at >= _SAVE_INTERVAL_SECONDS:
+        if self._call_host and time.monotonic() - self._saved_at >= SAVE_INTERVAL_SECONDS:
             self.flush(saves=True)
 
     def flush(self, saves: bool) -> None:
@@ -101,6 +112,17 @@ def reuse_kept_rows(
     for position, key in enumerate(hashes):
         first_rows.setdefault(key, position)
 
+    # Kept results have no column of errors, so they serve a table with and without `max_error_fraction`.
+    keeps_errors = request.arguments.get("keeps_errors")
+
+    def keep(positions: Positions, table: pa.Table) -> None:
+        # A failed row is tried again by the next job.
+        errors = table.columns[-1].to_pylist() if keeps_errors else [None] * len(table)
+        table = table.remove_column(table.num_columns - 1) if keeps_errors else table
+        if succeeded := [index for index, error in enumerate(errors) if error is None]:
+            keys = b"".join(hashes[positions[index]] for index in succeeded)
+            request.call_host({"kind": "keep", "function": function}, keys, write_table(take_rows(table, succeeded)))
+
     results = RowResults(schema)
     segments = request.call_host({"kind": "find_kept", "function": function}, b"".join(first_rows))
     for segment in json.loads(bytes(segments[0])):
@@ -108,16 +130,18 @@ def reuse_kept_rows(
             size = len(hashes[0])
             kept = [bytes(payloads[0][start : start + size]) for start in range(0, len(payloads[0]), size)]
             found = [index for index, key in enumerate(kept) if key in first_rows]
-            results.add([first_rows[kept[index]] for index in found], take_rows(read_table(payloads[1]), found))
+            table = take_rows(read_table(payloads[1]), found)
+            table = mark_succeeded(table, schema) if keeps_errors else table
+            results.add([first_rows[kept[index]] for index in found], table)
 
     if new := results.list_missing(list(first_rows.values())):
-        table = compute(rows, new)
+        try:
+            table = compute(rows, new)
+        except RowError as error:
+            keep(error.positions, error.table)
+            raise
         results.add(new, table)
-        # A failed row is tried again by the next job.
-        errors = table.columns[-1].to_pylist() if request.arguments.get("keeps_errors") else [None] * len(new)
-        if succeeded := [index for index, error in enumerate(errors) if error is None]:
-            keys = b"".join(hashes[new[index]] for index in succeeded)
-            request.call_host({"kind": "keep", "function": function}, keys, write_table(take_rows(table, succeeded)))
+        keep(new, table)
     return results.collect([first_rows[key] for key in hashes])
 
 
@@ -126,11 +150,18 @@ def check_rows_are_aligned(rows: pa.Table, result: pa.Table) -> None:
     rule = "with `keep_results`, return one row for each row of the batch, in the same order"
     if len(result) != len(rows):
         raise UserError(f"the function returned {len(result)} rows for {len(rows)}; {rule}")
-    for name in result.column_names:
-        kind = rows.schema.field(name).type if name in rows.column_names else pa.null()
-        is_key_type = pa.types.is_integer(kind) or pa.types.is_string(kind)
-        if not is_key_type or result.schema.field(name).type != kind or result[name].equals(rows[name]):
-            continue
-        before, after = (column.take(pc.sort_indices(column)) for column in (rows[name], result[name]))
-        if before.equals(after):
-            raise UserError(f"the function returned the values of `{name}` in another order; {rule}")
+    for name, source in itertools.product(result.column_names, rows.column_names):
+        # A prediction can be a permutation of another column by chance, if that has only a few different values.
+        if _is_reordered_key(rows[source], result[name], min_values=2 if name == source else _MIN_KEY_VALUES):
+            raise UserError(f"the function returned the values of `{source}` in another order; {rule}")
+
+
+def _is_reordered_key(before: pa.ChunkedArray, after: pa.ChunkedArray, min_values: int) -> bool:
+    try:
+        before = before.cast(after.type)
+        if before.equals(after) or len(pc.unique(before)) < max(min_values, len(before) // 2 + 1):
+            return False
+        return bool(before.take(pc.sort_indices(before)).equals(after.take(pc.sort_indices(after))))
+    except pa.ArrowException:
+        # The values have other types, or one that cannot be sorted.
+        return False

@@ -44,7 +44,8 @@ impl FunctionCall<'_> {
         // A model server or a preview has no job, and neither reads nor writes kept results.
         let mut input = rows.clone();
         if settings.keeps_results && runner.scope.job.is_some() {
-            arguments["kept"] = json!(identify_function(function, handler, rows.schema_ref())?);
+            let keeps_errors = arguments["keeps_errors"] == true;
+            arguments["kept"] = json!(identify_function(function, handler, rows.schema_ref(), keeps_errors)?);
             input = append_row_hashes(function, rows)?;
         }
         let call = ArrowCall {
@@ -62,9 +63,11 @@ impl FunctionCall<'_> {
 }
 
 /// Returns a hash of everything that determines the result for a row, apart from its values. It names stored data.
-fn identify_function(function: &PythonCall, handler: &str, input: &Schema) -> Result<String> {
+fn identify_function(function: &PythonCall, handler: &str, input: &Schema, keeps_errors: bool) -> Result<String> {
     let columns: Vec<_> = input.fields().iter().map(|field| (field.name(), types::name(field.data_type()))).collect();
     let PythonCall { environment, call, arguments, returns, files, .. } = function;
+    // Kept results lack the column of errors, which is the last one.
+    let returns = &returns[..returns.len() - usize::from(keeps_errors)];
     let identity = (environment, call, arguments, returns, files, handler, columns);
     let hash = canonical_json::hash(&identity).map_err(|error| DataFusionError::External(Box::new(error)))?;
     Ok(hash[..32].to_owned())

@@ -13,15 +13,18 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result, plan_err};
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit};
-use datafusion::physical_expr::ScalarFunctionExpr;
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
+};
+use datafusion::physical_expr::expressions::CaseExpr;
+use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sheaf_data_formats::columns::batches::cast_strict;
 use sheaf_errors::UserCodeError;
 use sheaf_model_spec::user_code::{UserCodeHost, UserCodeRunner, UserCodeScope};
-use sheaf_sql_core::traversal::TreeTraversal;
+use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
 use sheaf_table_spec::python::PythonCall;
 
 use super::errors::to_query_error;
@@ -130,6 +133,53 @@ impl ScalarUDFImpl for PythonFunc {
 /// Returns whether the root of an expression is a call of a Python function.
 pub fn is_python_call(expr: &Expr) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if call.func.inner().is::<PythonFunc>())
+}
+
+/// Rejects a plan that has one call of a sampling function twice, because the same row would get two answers.
+pub fn check_single_samples(plan: &LogicalPlan) -> Result<()> {
+    let mut calls: Vec<Expr> = Vec::new();
+    let mut record = |part: &Expr| {
+        if let Expr::ScalarFunction(call) = part
+            && is_sampled(&call.func)
+        {
+            if calls.contains(part) {
+                return reject_second_sample(call.name());
+            }
+            calls.push(part.clone());
+        }
+        Ok(TreeNodeRecursion::Continue)
+    };
+    plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(|expr| expr.apply(&mut record))).map(drop)
+}
+
+/// Rejects an operator in which a rewrite, such as that of BETWEEN, has copied a call of a sampling function into a CASE.
+/// The copy would get other batches, and so other answers.
+pub(crate) fn check_copied_samples(node: &Arc<dyn ExecutionPlan>) -> Result<()> {
+    fn collect(expression: &PhysicalExprRef, is_in_case: bool, calls: &mut Vec<(PhysicalExprRef, bool)>) -> Result<()> {
+        if let Some(call) = expression.downcast_ref::<ScalarFunctionExpr>().filter(|call| is_sampled(call.fun())) {
+            if calls.iter().any(|(other, was_in_case)| (is_in_case || *was_in_case) && other.as_ref() == expression.as_ref()) {
+                return reject_second_sample(call.name());
+            }
+            calls.push((Arc::clone(expression), is_in_case));
+        }
+        let is_in_case = is_in_case || expression.is::<CaseExpr>();
+        expression.children().into_iter().try_for_each(|child| collect(child, is_in_case, calls))
+    }
+
+    let mut calls = Vec::new();
+    node.apply_expressions(&mut |expression| collect(expression, false, &mut calls).map(|()| TreeNodeRecursion::Continue))
+        .map(drop)
+}
+
+fn is_sampled(function: &ScalarUDF) -> bool {
+    function.inner().downcast_ref::<PythonFunc>().is_some_and(|python| python.spec.function.settings.is_nondeterministic)
+}
+
+fn reject_second_sample<T>(name: &str) -> Result<T> {
+    plan_err!(
+        "`{name}` has `deterministic: false`, and this query would ask it twice for one row; \
+         call it once, in the SELECT list of a subquery that is read once, or use a Python table"
+    )
 }
 
 /// Returns the Python functions that the expressions of an operator call.

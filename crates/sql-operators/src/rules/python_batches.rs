@@ -42,7 +42,7 @@ use sheaf_table_spec::python::{DEFAULT_BUCKETS, DEFAULT_FUNCTION_BUCKETS};
 use crate::python::batch_exec::{PythonBatchExec, PythonBatchSpec, RunKind};
 use crate::python::group_key::{GroupKeyExec, key_columns};
 use crate::python::row_size::RowsSize;
-use crate::python::{PythonTableExec, list_python_calls};
+use crate::python::{PythonTableExec, check_copied_samples, list_python_calls};
 use crate::scan::file_ranges::{self, RANGE_BYTES};
 use crate::scan::read_files::ReadFilesExec;
 use crate::scan::row_positions::RowPositionExec;
@@ -92,6 +92,7 @@ impl BatchRequest {
             None if !evaluates_batches || node.children()[0].output_ordering().is_some() => return Ok(None),
             _ => {}
         }
+        check_copied_samples(node)?;
         if calls.iter().all(|call| call.scope.job_directory.is_none()) {
             return Ok(None);
         }

@@ -75,6 +75,7 @@ pub(super) fn apply(
 /// Rewrites a plan so that comparisons, arithmetic and subqueries follow standard SQL semantics. This may duplicate
 /// subqueries.
 pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
+    sheaf_sql_operators::python::check_single_samples(&plan).map_err(|e| to_job_error(&e, path))?;
     let plan = plan.transform_up_with_subqueries_dyn(window_arguments::rewrite).map_err(|e| to_job_error(&e, path))?.data;
     let plan = plan.transform_up_with_subqueries_dyn(float_keys::rewrite_keys).map_err(|e| to_job_error(&e, path))?.data;
     let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
