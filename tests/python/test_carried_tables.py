@@ -92,7 +92,7 @@ class Payments(Carrying):
             (self.folder / f"{name}.parquet").unlink()
         self.check_interfaces("m@latest", "payments", self.rows, ["id"], self.expected)
 
-    def test_monitoring_and_comparison_use_the_carried_events_and_an_import_has_none(self):
+    def test_monitoring_and_comparison_use_the_carried_events_and_an_import_has_none_in_full_tier(self):
         later = self.payments[-200:]
         later.to_parquet(self.folder / "later.parquet", index=False)
         scored = later.merge(self.expected, on="id")
@@ -106,7 +106,7 @@ class Payments(Carrying):
         refused = self.sheaf("predict m@1 --store other --table payments=later.parquet --to lost", codes=(2,))
         self.assertIn("refresh: true", " ".join(refused.stderr.decode().split()))
 
-    def test_subqueries_a_window_and_a_parameter(self):
+    def test_subqueries_a_window_and_a_parameter_in_full_tier(self):
         self.write(
             "q",
             params={"factor": 2.0},
@@ -133,7 +133,7 @@ class Payments(Carrying):
         refused = self.sheaf("predict q@1 --table payments=request.parquet --set factor=3 --to other", codes=(2,))
         self.assertIn("carries the result of `scaled`", " ".join(refused.stderr.decode().split()))
 
-    def test_a_refresh_under_load_fails_no_request(self):
+    def test_a_refresh_under_load_fails_no_request_in_full_tier(self):
         self.shops.assign(size=-self.shops["size"]).to_parquet(self.folder / "shops.parquet", index=False)
         self.write("refresh", model="m@latest", refresh=True)
         self.write("live", model="m@latest", predict={"to": "live/"})
@@ -164,7 +164,7 @@ class Payments(Carrying):
         first, second = sorted({as_of for as_of, _ in answers})
         self.assertTrue(all(scores == {first: old, second: new}[as_of] for as_of, scores in answers))
 
-    def test_cleaning_the_store_removes_only_replaced_rows(self):
+    def test_cleaning_the_store_removes_only_replaced_rows_in_full_tier(self):
         self.write("refresh", model="m@latest", refresh=True)
         self.sheaf("run refresh.yaml")
         files = list((self.folder / ".sheaf" / "extracts").glob("*/*"))

@@ -179,7 +179,7 @@ class FullDisks(BucketCase):
         yield log.read_text
         cluster.kill(worker)
 
-    def test_each_kind_of_work_survives_one_full_disk(self):
+    def test_each_kind_of_work_survives_one_full_disk_in_full_tier(self):
         cluster = self.start_cluster("--speculation off")
         cached = self.write_job("cached")
         models = {file: self.train(cluster, file) for file in (cached, self.write_step_job(), self.write_sql_job())}

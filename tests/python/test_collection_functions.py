@@ -160,7 +160,10 @@ class LambdaPairs(Case):
                 with self.subTest(dialect=dialect, placement=placement, start=start):
                     self.compare(sql, peer_sql, dialect)
 
-    def test_every_pair_across_a_subquery_and_nested(self):
+    def test_some_pairs_across_a_subquery_and_nested(self):
+        self.compare_pairs(["subquery", "nested"], size=24, count=24)
+
+    def test_every_pair_across_a_subquery_and_nested_in_full_tier(self):
         self.compare_pairs(["subquery", "nested"], size=48)
 
     def test_some_pairs_in_other_places(self):

@@ -113,7 +113,7 @@ class Tasks(MonitorCase):
                 self.assertTrue(self.observe(name, new, 0)["limits"])
                 self.observe(name, change(new), 8)
 
-    def test_each_task(self):
+    def test_each_task_in_full_tier(self):
         self.check_tasks(0, [TEST, None])
 
     def test_each_task_with_and_without_a_split_in_full_tier(self):

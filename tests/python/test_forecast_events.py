@@ -71,7 +71,7 @@ class Events(ForecastCase):
     def test_a_peak_that_all_series_had_last_year_is_repeated(self):
         self.check_event("W", 1, None, 1.8, train=BOOSTING)
 
-    def test_a_daily_peak_in_its_third_year(self):
+    def test_a_daily_peak_in_its_third_year_in_full_tier(self):
         self.check_event("D", 2, None, 3, train=BOOSTING)
 
     def test_weekly_events_at_every_age_and_season_in_full_tier(self):

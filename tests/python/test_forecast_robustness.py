@@ -57,7 +57,7 @@ class Robustness(ForecastCase):
         np.testing.assert_array_equal(forecasts[0][4], 0)
         return result
 
-    def test_a_series_times_1000_has_1000_times_the_forecast(self):
+    def test_a_series_times_1000_has_1000_times_the_forecast_in_full_tier(self):
         self.assert_unit_does_not_matter(10, train=BOOSTING)
 
     def test_adaptive_intervals_and_ratios_follow_the_unit_in_full_tier(self):

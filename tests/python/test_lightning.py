@@ -20,5 +20,5 @@ class Lightning(RecipeCase):
         found = self.ask("run net.yaml --workers 2 --threads 1 --store other")
         self.assertEqual(found["model"]["sha256"], expected)
 
-    def test_habits_of_public_modules(self):
+    def test_habits_of_public_modules_in_full_tier(self):
         run_script("check_lightning_habits.py")

@@ -137,7 +137,7 @@ class ObjectStoreRequests(Case):
         self.assertEqual(Counter(bucket.footer_reads), dict.fromkeys(bucket.objects, 2))
         self.assertCountEqual(data_reads, bucket.objects)
 
-    def test_three_workers_request_each_of_many_small_files_at_most_twice(self):
+    def test_three_workers_request_each_of_many_small_files_at_most_twice_in_full_tier(self):
         parquet = {f"t/{index:03}.parquet": create_file(index, padding=0) for index in range(200)}
         csv = {
             key.replace(".parquet", ".csv"): pq.read_table(io.BytesIO(content)).to_pandas().to_csv(index=False).encode()

@@ -66,7 +66,7 @@ class OutputShuffle(QueryCase):
     def assert_shuffled_once(self, stages, rows):
         self.assertEqual(sum(stage["rows"] for stage in stages[:-1]), rows, stages)
 
-    def test_a_join_shuffles_each_row_once_and_any_strategy_gives_the_same_files(self):
+    def test_a_join_shuffles_each_row_once_and_any_strategy_gives_the_same_files_in_full_tier(self):
         stages = self.check_job(JOIN, [ONE_WORKER, f"{THREE_WORKERS} --low-memory-queries on"])
         self.assert_shuffled_once(stages, EVENTS + ITEMS)
 

@@ -44,7 +44,7 @@ class OutputUploads(QueryCase):
         self.assertTrue(files == self.read_files(self.folder / name), name)
         return sum(self.sizes) / sum(map(len, files))
 
-    def test_a_large_output_is_uploaded_once(self):
+    def test_a_large_output_is_uploaded_once_in_full_tier(self):
         self.create_rows(60)
         self.assertLess(self.upload("groups", GROUPS), 1.1)
         found = pq.read_table(self.bucket / "data/groups").sort_by("id")

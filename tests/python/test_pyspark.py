@@ -31,7 +31,10 @@ class DataFrames(SessionCase):
         self.assert_answers_of_spark(list_cases())
 
     def test_random_programs_give_the_answers_of_spark(self):
-        self.assert_answers_of_spark(list_random_programs())
+        self.assert_answers_of_spark(list_random_programs()[:15])
+
+    def test_more_random_programs_give_the_answers_of_spark_in_full_tier(self):
+        self.assert_answers_of_spark(list_random_programs()[15:])
 
     def test_the_program_of_the_readme(self):
         shutil.copytree(ROOT / "examples/breast-cancer", "examples/breast-cancer")

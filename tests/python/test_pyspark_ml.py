@@ -49,9 +49,15 @@ class SessionCase(program.Case):
 
 
 class Operators(SessionCase):
-    def test_all_operators_match_spark(self):
+    def test_some_operators_match_spark(self):
+        self.compare_operators(list(cases.CASES)[::4])
+
+    def test_all_operators_match_spark_in_full_tier(self):
+        self.compare_operators(cases.CASES)
+
+    def compare_operators(self, names):
         recorded = cases.read_recorded()
-        for name in cases.CASES:
+        for name in names:
             with self.subTest(name):
                 actual = cases.to_plain(cases.CASES[name](self.rows))
                 self.assertEqual(cases.list_differences(actual, recorded[name], cases.TOLERANCES.get(name, 1e-5)), [])

@@ -179,7 +179,7 @@ class Operations(FunctionCase):
             self.cluster.finish(job, "cancelled")
             self.cluster.wait_for_exit({pid})
 
-    def test_a_hang_in_the_only_task_slot_blocks_no_other_query_and_can_be_cancelled(self):
+    def test_a_hang_in_the_only_task_slot_blocks_no_other_query_and_can_be_cancelled_in_full_tier(self):
         self.cluster.add_worker()
         with self.cluster.blocked_job(self.write_sql_job()) as (job, _, pid):
             self.run_job(self.write_job("plain", prepare="SELECT DISTINCT * FROM rows"))

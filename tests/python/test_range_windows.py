@@ -44,7 +44,7 @@ class Windows(QueryCase):
         calls = ["lag(tag, 3) OVER w", "lead(n, 2, -1) OVER w", "row_number() OVER w", "sum(n) OVER w", "sum(x) OVER w"]
         self.assert_runs_in_ranges(calls, "ORDER BY id DESC")
 
-    def test_a_hot_key_is_split(self):
+    def test_a_hot_key_is_split_in_full_tier(self):
         calls = ["lag(n) OVER w", "rank() OVER w", "count(x) OVER w", "max(tag) OVER w", "avg(x) OVER w"]
         self.assert_runs_in_ranges(calls, "PARTITION BY k ORDER BY id")
 

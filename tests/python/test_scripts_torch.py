@@ -60,7 +60,7 @@ class Torch(ScriptCase):
         pq.write_table(rows, self.directory / "rows.parquet")
         self.sections = {"tables": {"rows": "rows.parquet"}}
 
-    def test_ddp_gives_the_weights_of_torchrun_although_a_worker_is_killed(self):
+    def test_ddp_gives_the_weights_of_torchrun_although_a_worker_is_killed_in_full_tier(self):
         with StandingCluster(self.directory) as cluster:
             for _ in range(3):
                 cluster.add_worker()

@@ -82,7 +82,7 @@ class ShippedCode(ShippedCodeCase):
         self.write_file("src/power.txt", "2\n")
         self.assertNotEqual(self.run_job(), original)
 
-    def test_model_needs_only_the_store_and_gc_follows_it(self):
+    def test_model_needs_only_the_store_and_gc_follows_it_in_full_tier(self):
         self.run_job()
         self.write_file("src/power.txt", "2\n")
         self.run_job()

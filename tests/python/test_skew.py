@@ -166,7 +166,7 @@ class Tasks(SkewCase):
         with self.subTest(name, reader="rows without a marker"):
             self.assertEqual(self.score_frame(name, frame[is_plain])[1], [])
 
-    def test_every_task(self):
+    def test_every_task_in_full_tier(self):
         self.check_tasks(seed=1)
 
     def test_every_task_with_the_other_reader_in_full_tier(self):

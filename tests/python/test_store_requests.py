@@ -40,7 +40,7 @@ class Statements(LatencyCase):
         table = deltalake.DeltaTable(f"s3://lake/data/{name}", storage_options=self.describe_peer())
         return pa.table(deltalake.QueryBuilder().register("t", table).execute(query).read_all()).to_pylist()
 
-    def test_statements_take_the_same_requests_at_10_and_at_10000_versions(self):
+    def test_statements_take_the_same_requests_at_10_and_at_10000_versions_in_full_tier(self):
         statements = ["INSERT INTO t VALUES (-1, 0.25)", "SELECT v FROM t WHERE id = 3", MERGE]
         counts = {}
         for versions in (10, 10_000):
@@ -95,7 +95,7 @@ class Scans(LatencyCase):
         columns = [{"id": np.arange(20) + 20 * index, "x": values} for index, values in enumerate(cls.values)]
         cls.upload({f"data/small/{index:04}.parquet": encode(rows) for index, rows in enumerate(columns)})
 
-    def test_small_files_take_two_requests_each_and_about_the_rounds_of_polars(self):
+    def test_small_files_take_two_requests_each_and_about_the_rounds_of_polars_in_full_tier(self):
         rows, requests = self.watch_sql("SELECT sum(x) AS total FROM t", "--table t=s3://lake/data/small")
         self.assertEqual(rows, [{"total": self.values.sum()}])
         self.assertLessEqual(len(requests), 2 * self.FILES)
@@ -132,7 +132,7 @@ class Scans(LatencyCase):
             found, _ = self.watch_sql(query, "--table t=s3://lake/data/bounds")
             self.assertEqual(found, rows.sql(query, table_name="t").to_dicts(), condition)
 
-    def test_a_selective_filter_adds_a_request_only_for_large_row_groups(self):
+    def test_a_selective_filter_adds_a_request_only_for_large_row_groups_in_full_tier(self):
         values = np.random.default_rng(4).integers(2**62, size=(7, 200_000))
         columns = dict(zip("abcdefg", values, strict=True))
         select = "SELECT count(*) AS n, max(greatest(a, b, c, d, e, f, g)) AS m FROM t"
@@ -183,7 +183,7 @@ class Jobs(JobCase):
         self.assertTrue(len(requests) - 12 <= counted["requests"] <= len(requests) - 3, (counted, describe(requests)))
         self.assertTrue(count_rounds(requests) - 6 <= counted["rounds"] <= count_rounds(requests), counted)
 
-    def test_cleaning_takes_no_round_for_each_object(self):
+    def test_cleaning_takes_no_round_for_each_object_in_full_tier(self):
         documents = {f"store/objects/{index:064x}.json": b"{}" for index in range(300)}
         roots = json.dumps({"documents": [], "ended": True}).encode()
         jobs = [f"store/jobs/{make_job_id(index)}" for index in range(100)]
@@ -210,7 +210,7 @@ class IdleCluster(JobCase):
         start, end = list_starts()[:2]
         return [request for request in self.proxy.requests[start:end] if "created-once" not in request.target]
 
-    def test_requests_do_not_grow_with_the_models_and_a_new_observation_is_found(self):
+    def test_requests_do_not_grow_with_the_models_and_a_new_observation_is_found_in_full_tier(self):
         self.write_job("first")
         self.cluster.run("submit first.yaml --wait")
         self.write("check", model="first@1", tables={"t": "s3://lake/data/rows"}, monitor=True)

@@ -29,7 +29,7 @@ class Features(FeatureCase):
     def test_the_feed_equals_that_of_deltalake(self):
         FeatureChanges(self, self.cluster, 1, "feed").run_in_turns(["merge", "update"])
 
-    def test_deletion_vectors_leave_the_rows_of_a_plain_twin(self):
+    def test_deletion_vectors_leave_the_rows_of_a_plain_twin_in_full_tier(self):
         changes = FeatureChanges(self, self.cluster, 2, "vectors")
         changes.run_in_turns(["delete", "merge", "update", "optimize"])
         self.assertTrue(any("deletionVector" in action for action in self.actions(changes.name, "add")))
