@@ -103,12 +103,13 @@ class Samples(EndpointCase):
 
         for twice in [
             "SELECT ask(prompt) FROM prompts WHERE length(ask(prompt)) > 4",
+            "WITH z AS (SELECT prompt AS p FROM prompts WHERE length(ask(prompt)) > 4) SELECT ask(p) FROM z",
             "SELECT prompt FROM prompts WHERE length(ask(prompt)) BETWEEN 3 AND 6",
             "SELECT * FROM answers WHERE length(prompt) = 2 UNION ALL SELECT * FROM answers",
         ]:
             with self.subTest(twice):
                 done = cluster.run(f"{line} '{twice}'", code=None)
-                self.assertIn("would ask it twice", " ".join(done.stderr.split()))
+                self.assertIn("could ask it twice", " ".join(done.stderr.split()))
 
         preview = cluster.run("data head ask.yaml --after features", code=2)
         self.assertIn("choose the number with --fit-rows", " ".join(preview.stderr.split()))

@@ -12,7 +12,7 @@ use arrow::array::{Array, RecordBatch, new_empty_array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{DataFusionError, Result, plan_err};
+use datafusion::common::{Column, DataFusionError, Result, plan_err};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
 };
@@ -138,18 +138,42 @@ pub fn is_python_call(expr: &Expr) -> bool {
 /// Rejects a plan that has one call of a sampling function twice, because the same row would get two answers.
 pub fn check_single_samples(plan: &LogicalPlan) -> Result<()> {
     let mut calls: Vec<Expr> = Vec::new();
-    let mut record = |part: &Expr| {
+    let mut record = |node: &LogicalPlan, part: &Expr| {
         if let Expr::ScalarFunction(call) = part
             && is_sampled(&call.func)
         {
-            if calls.contains(part) {
+            let traced = part.clone().transform_up(|expr| match expr {
+                Expr::Column(column) => Ok(Transformed::yes(trace_column(node, column))),
+                other => Ok(Transformed::no(other)),
+            })?;
+            if calls.contains(&traced.data) {
                 return reject_second_sample(call.name());
             }
-            calls.push(part.clone());
+            calls.push(traced.data);
         }
         Ok(TreeNodeRecursion::Continue)
     };
-    plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(|expr| expr.apply(&mut record))).map(drop)
+    plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(|expr| expr.apply(|part| record(node, part)))).map(drop)
+}
+
+/// Follows a column that `node` reads through all aliases, to a table's column or to the expression that computes it.
+fn trace_column(mut node: &LogicalPlan, mut column: Column) -> Expr {
+    while let Some((input, index)) =
+        node.inputs().into_iter().find_map(|input| Some((input, input.schema().maybe_index_of_column(&column)?)))
+    {
+        node = input;
+        match node {
+            LogicalPlan::Projection(projection) => match projection.expr[index].clone().unalias_nested().data {
+                Expr::Column(inner) => column = inner,
+                computed => return computed,
+            },
+            LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) => {
+                column = Column::from(node.inputs()[0].schema().qualified_field(index));
+            }
+            _ => {}
+        }
+    }
+    Expr::Column(column)
 }
 
 /// Rejects an operator in which a rewrite, such as that of BETWEEN, has copied a call of a sampling function into a CASE.
@@ -177,7 +201,7 @@ fn is_sampled(function: &ScalarUDF) -> bool {
 
 fn reject_second_sample<T>(name: &str) -> Result<T> {
     plan_err!(
-        "`{name}` has `deterministic: false`, and this query would ask it twice for one row; \
+        "`{name}` has `deterministic: false`, and this query could ask it twice for one row; \
          call it once, in the SELECT list of a subquery that is read once, or use a Python table"
     )
 }
