@@ -54,11 +54,15 @@ def sort_by_length(batch: dict, *, port):
     return {"number": batch["id"][order], "answer": batch["prompt"][order] + "!"}
 
 
+def mirror(batch: dict, *, port):
+    return {"number": batch["id"], "answer": [str(number) for number in batch["id"][::-1]]}
+
+
 class Client:
     def __init__(self, port):
         self.port, self.loop = port, asyncio.get_running_loop()
 
-    async def __call__(self, prompt: str, unused: int = 0, language: str | None = None):
+    async def __call__(self, prompt: str, unused: int = 0, *, language: str | None = None):
         assert self.loop is asyncio.get_running_loop() and (unused, language) == (0, "de")
         return await ask(prompt, port=self.port)
 
@@ -70,9 +74,9 @@ async def ask_in_parts(batch: dict, *, port):
 
 class Sample:
     def __init__(self, port):
-        pass
+        asyncio.run(asyncio.sleep(0))
 
-    def __call__(self, prompt: str):
+    async def __call__(self, prompt: str):
         return str(random.getrandbits(60))
 """
 

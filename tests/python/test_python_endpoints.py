@@ -104,6 +104,7 @@ class Samples(EndpointCase):
         for twice in [
             "SELECT ask(prompt) FROM prompts WHERE length(ask(prompt)) > 4",
             "WITH z AS (SELECT prompt AS p FROM prompts WHERE length(ask(prompt)) > 4) SELECT ask(p) FROM z",
+            "SELECT (SELECT count(*) FROM prompts WHERE length(prompt) < length(a.answer)) AS n FROM answers a",
             "SELECT prompt FROM prompts WHERE length(ask(prompt)) BETWEEN 3 AND 6",
             "SELECT * FROM answers WHERE length(prompt) = 2 UNION ALL SELECT * FROM answers",
         ]:
@@ -161,12 +162,11 @@ class StoredResults(EndpointCase):
 
     def test_reordered_rows_are_not_kept_although_their_key_has_another_name_and_type(self):
         self.start_cluster(1)
-        rows = pd.DataFrame({"id": range(12), "prompt": ["p" * length for length in range(12)]})
+        rows = pd.DataFrame({"id": range(3), "prompt": ["p", "pp", "ppp"]})
         rows.astype({"id": "int32"}).to_parquet(self.directory / "prompts.parquet")
-        job_file = self.write_job(
-            "table", "sort_by_length", returns={"number": "int64", "answer": "utf8"}, keep_results=True
-        )
-        done = self.run_job(job_file, code=None)
+        settings = {"returns": {"number": "int64", "answer": "utf8"}, "keep_results": True}
+        self.run_job(self.write_job("table", "mirror", **settings))
+        done = self.run_job(self.write_job("table", "sort_by_length", **settings), code=None)
         self.assertIn("`id` in another order", " ".join((done.stdout + done.stderr).split()))
 
     def test_kept_results_serve_the_next_job_until_they_are_removed(self):

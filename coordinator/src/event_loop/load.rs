@@ -40,6 +40,8 @@ pub struct JobLoad {
     pub gang_workers: f64,
     /// The slots for its gang, if that is waiting for them.
     pub gang_slots: Option<GangSlots>,
+    /// The number of waiting gangs ahead of its own.
+    pub gang_position: usize,
     /// The number of queued jobs per running job of its namespace.
     pub successors: f64,
     /// The features that it requires, if no available worker has them.
@@ -68,6 +70,9 @@ impl EventLoop {
                 Some(WaitReason::GangSlots(slots)) => load.gang_slots = Some(slots),
                 _ => {}
             }
+        }
+        for (position, job) in self.scheduler.list_waiting_gangs().into_iter().enumerate() {
+            snapshot.jobs.entry(job).and_modify(|load| load.gang_position = position);
         }
         for progress in self.scheduler.stages() {
             let load = snapshot.jobs.entry(progress.stage.job.clone()).or_default();

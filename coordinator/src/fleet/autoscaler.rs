@@ -232,8 +232,9 @@ impl FleetAutoscaler {
         let is_current = |name: &String| launched.contains_key(name) && !self.state.is_outdated(name);
         let knows_size = in_pool().any(|worker| is_current(&worker.name) && worker.state != "draining");
         let running = workloads.iter().filter(|workload| workload.gang_slots.is_none());
-        let used_workers: f64 = running.map(|workload| workload.demand.gang_workers).sum();
+        let mut used_workers: f64 = running.map(|workload| workload.demand.gang_workers).sum();
 
+        workloads.sort_by_key(|workload| workload.gang_position);
         for workload in workloads {
             let (Some(job), Some(slots)) = (workload.job.clone(), workload.gang_slots) else { continue };
             let room = max_workers.saturating_mul(slots.per_worker);
@@ -247,8 +248,10 @@ impl FleetAutoscaler {
                 workload.demand.gang_workers = 0.0;
                 continue;
             }
-            // Workers for a gang that cannot start before a running one ends would stand idle until then.
-            if used_workers > 0.0 && used_workers + workload.demand.gang_workers > f64::from(max_workers) + 1e-6 {
+            // Workers for a gang that cannot start before another one ends, or for those behind it, would stand idle.
+            let is_first = used_workers == 0.0;
+            used_workers += workload.demand.gang_workers;
+            if !is_first && used_workers > f64::from(max_workers) + 1e-6 {
                 workload.demand.gang_workers = 0.0;
             }
             let may_grow = self.state.problem().is_none() && !workload.demand.is_over_budget;

@@ -30,6 +30,8 @@ pub(super) struct ActiveWorkload {
     pub unmet_requirement: Option<WorkerRequirement>,
     /// The slots for its gang, if that is waiting for them.
     pub gang_slots: Option<GangSlots>,
+    /// The number of waiting gangs ahead of its own.
+    pub gang_position: usize,
     /// Whether it keeps its pinned workers for a client that is not reading.
     pub waits_for_client: bool,
 }
@@ -90,7 +92,7 @@ impl WorkloadTracker {
             }
             known.pool = Some(context.fleet.find_pool(job));
             known.demand.gang_workers = job_load.gang_workers;
-            known.gang_slots = job_load.gang_slots;
+            (known.gang_slots, known.gang_position) = (job_load.gang_slots, job_load.gang_position);
             if job_load.gang_workers > 0.0 {
                 // A gang cannot use more workers than it has asked for.
                 known.demand.parallelism = ParallelismLimit::default();

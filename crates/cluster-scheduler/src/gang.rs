@@ -171,16 +171,26 @@ impl GangQueue {
         }
     }
 
-    /// Returns the first gang of the queue that fits on workers which no gang before it is waiting for.
-    fn find_next(&self, workers: &WorkerMembership) -> Option<(JobId, u64, Vec<WorkerId>)> {
+    /// Returns the waiting gangs in the order in which they may start.
+    fn list_waiting(&self) -> Vec<(&JobId, &Gang)> {
         let mut waiting: Vec<(&JobId, &Gang)> = self.gangs.iter().filter(|(_, gang)| gang.nodes.is_empty()).collect();
-        // A gang that is too large for a cluster that does not grow must not keep the others waiting.
-        waiting.retain(|(_, gang)| gang.expects_workers || gang.measure_slots(workers).total >= gang.request.processes);
         waiting.sort_by_cached_key(|(_, gang)| {
             let claim = &gang.request.claim;
             let rank = (gang.overtakes < MAX_OVERTAKES).then(|| (self.measure_usage(claim), Reverse(claim.priority)));
             (rank, gang.arrival)
         });
+        waiting
+    }
+
+    pub fn list_waiting_jobs(&self) -> Vec<JobId> {
+        self.list_waiting().into_iter().map(|(job, _)| job.clone()).collect()
+    }
+
+    /// Returns the first gang of the queue that fits on workers which no gang before it is waiting for.
+    fn find_next(&self, workers: &WorkerMembership) -> Option<(JobId, u64, Vec<WorkerId>)> {
+        let mut waiting = self.list_waiting();
+        // A gang that is too large for a cluster that does not grow must not keep the others waiting.
+        waiting.retain(|(_, gang)| gang.expects_workers || gang.measure_slots(workers).total >= gang.request.processes);
 
         let occupied = self.list_occupied_slots();
         let mut awaited = BTreeSet::new();

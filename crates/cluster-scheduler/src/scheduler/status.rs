@@ -73,6 +73,11 @@ impl SchedulerStateMachine {
         })
     }
 
+    /// Returns the jobs whose gangs are waiting, in the order in which they may start.
+    pub fn list_waiting_gangs(&self) -> Vec<JobId> {
+        self.gangs.list_waiting_jobs()
+    }
+
     /// Returns the number of workers that a job's gang needs, or 0 if it has none.
     pub fn estimate_gang_workers(&self, job: &JobId) -> f64 {
         self.gangs.estimate_workers(job, &self.workers)

@@ -18,13 +18,18 @@ def resolve(result: Any) -> Any:
     return _open_loop().run_until_complete(result) if inspect.isawaitable(result) else result
 
 
-def call_in_loop(function: Callable[[], Any]) -> Any:
-    """Calls an ordinary function while the event loop is running."""
+def construct(constructor: Callable[[], Any]) -> Any:
+    """Calls a constructor. If it needs a running event loop, as aiohttp's client does, calls it again in one."""
 
-    async def call() -> Any:
-        return function()
+    async def construct_in_loop() -> Any:
+        return constructor()
 
-    return resolve(call())
+    try:
+        return constructor()
+    except RuntimeError as error:
+        if "no running event loop" not in str(error):
+            raise
+    return resolve(construct_in_loop())
 
 
 async def _collect(parts: AsyncIterator[Any]) -> Any:

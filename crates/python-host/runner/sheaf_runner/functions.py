@@ -20,7 +20,7 @@ import pyarrow as pa
 from .arrow_io import read_table, write_table
 from .batch_loop import BatchLoop, is_batch_loop
 from .call_limits import CallLimits
-from .coroutines import call_in_loop, resolve
+from .coroutines import construct, resolve
 from .failed_rows import isolate_failed_rows
 from .inputs import (
     TABLE_KINDS,
@@ -54,10 +54,7 @@ class _UserFunction:
                 arguments.setdefault("files", code)
             _check_call(reference, inspect.signature(target), 0, arguments)
             _seed_generators(reference)
-            construct = functools.partial(target, **arguments)
-            # A client such as aiohttp's can be created only in the event loop that will use it.
-            is_async = inspect.iscoroutinefunction(target.__call__)
-            target, arguments = call_in_loop(construct) if is_async else construct(), {}
+            target, arguments = construct(functools.partial(target, **arguments)), {}
         if not callable(target):
             raise UserError(f"`{reference}` is not callable; name a function, or a class with a `__call__` method")
         try:
@@ -139,7 +136,10 @@ class _UserFunction:
                 "for a batch, annotate it as pd.DataFrame, pa.Table or dict"
             )
         _check_call(self._reference, self._signature, len(required), self._arguments)
-        optional = [parameter.name for parameter in self._parameters[len(required) :] if parameter.name in names]
+        defaults = (
+            name for name, parameter in self._signature.parameters.items() if parameter.default is not parameter.empty
+        )
+        optional = [name for name in defaults if name in names and name not in self._arguments]
 
         def call(*values: Any) -> Any:
             return self.call(*values[: len(required)], **dict(zip(optional, values[len(required) :], strict=True)))

@@ -5,6 +5,7 @@ The host stores them (`services.rs`), but does not read them.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import json
 import time
@@ -19,7 +20,6 @@ from .failed_rows import mark_succeeded
 from .protocol import ContextError, Request, UserError
 
 SAVE_INTERVAL_SECONDS = 1.0
-_MIN_KEY_VALUES = 8
 
 Positions = Sequence[int]
 """Rows of a request, in ascending order unless they are the result of concurrent calls."""
@@ -150,18 +150,23 @@ def check_rows_are_aligned(rows: pa.Table, result: pa.Table) -> None:
     rule = "with `keep_results`, return one row for each row of the batch, in the same order"
     if len(result) != len(rows):
         raise UserError(f"the function returned {len(result)} rows for {len(rows)}; {rule}")
+    unchanged: set[str] = set()
+    reordered: list[str] = []
     for name, source in itertools.product(result.column_names, rows.column_names):
-        # A prediction can be a permutation of another column by chance, if that has only a few different values.
-        if _is_reordered_key(rows[source], result[name], min_values=2 if name == source else _MIN_KEY_VALUES):
-            raise UserError(f"the function returned the values of `{source}` in another order; {rule}")
+        after = result[name]
+        # Two columns are unrelated if their types do not convert, and cannot be keys if they cannot be sorted.
+        with contextlib.suppress(pa.ArrowException):
+            before = rows[source].cast(after.type)
+            is_unique = len(pc.unique(before)) == len(before)
+            if before.equals(after):
+                unchanged.add(source)
+            elif (name == source or is_unique) and _sort(before).equals(_sort(after)):
+                reordered.append(source)
+
+    # A result can be a permutation of a column by chance. A key that is unchanged proves the order.
+    if reordered and len(set(zip(*(rows[name].to_pylist() for name in unchanged), strict=True))) < len(rows):
+        raise UserError(f"the function returned the values of `{reordered[0]}` in another order; {rule}, with its key")
 
 
-def _is_reordered_key(before: pa.ChunkedArray, after: pa.ChunkedArray, min_values: int) -> bool:
-    try:
-        before = before.cast(after.type)
-        if before.equals(after) or len(pc.unique(before)) < max(min_values, len(before) // 2 + 1):
-            return False
-        return bool(before.take(pc.sort_indices(before)).equals(after.take(pc.sort_indices(after))))
-    except pa.ArrowException:
-        # The values have other types, or one that cannot be sorted.
-        return False
+def _sort(column: pa.ChunkedArray) -> pa.ChunkedArray:
+    return column.take(pc.sort_indices(column))

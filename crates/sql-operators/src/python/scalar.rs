@@ -136,9 +136,11 @@ pub fn is_python_call(expr: &Expr) -> bool {
 }
 
 /// Rejects a plan that has one call of a sampling function twice, because the same row would get two answers.
-pub fn check_single_samples(plan: &LogicalPlan) -> Result<()> {
-    let mut calls: Vec<Expr> = Vec::new();
-    let mut record = |node: &LogicalPlan, part: &Expr| {
+///
+/// With `is_rewritten`, only calls in different nodes count. The copies within a node are checked in the physical plan.
+pub fn check_single_samples(plan: &LogicalPlan, is_rewritten: bool) -> Result<()> {
+    let mut calls: Vec<(Expr, usize)> = Vec::new();
+    let mut record = |node: &LogicalPlan, number: usize, part: &Expr| {
         if let Expr::ScalarFunction(call) = part
             && is_sampled(&call.func)
         {
@@ -146,14 +148,19 @@ pub fn check_single_samples(plan: &LogicalPlan) -> Result<()> {
                 Expr::Column(column) => Ok(Transformed::yes(trace_column(node, column))),
                 other => Ok(Transformed::no(other)),
             })?;
-            if calls.contains(&traced.data) {
+            if calls.iter().any(|(other, owner)| *other == traced.data && !(is_rewritten && *owner == number)) {
                 return reject_second_sample(call.name());
             }
-            calls.push(traced.data);
+            calls.push((traced.data, number));
         }
         Ok(TreeNodeRecursion::Continue)
     };
-    plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(|expr| expr.apply(|part| record(node, part)))).map(drop)
+    let mut number = 0;
+    plan.apply_with_subqueries_dyn(|node| {
+        number += 1;
+        node.apply_expressions_dyn(|expr| expr.apply(|part| record(node, number, part)))
+    })
+    .map(drop)
 }
 
 /// Follows a column that `node` reads through all aliases, to a table's column or to the expression that computes it.

@@ -32,6 +32,7 @@ use sheaf_errors::JobError;
 use sheaf_sql_core::rejection::{RejectedSqlError, reject};
 use sheaf_sql_core::traversal::{PlanTraversal, TreeTraversal};
 use sheaf_sql_functions::workarounds::array_has::replace_equals_any;
+use sheaf_sql_operators::python::{check_single_samples, keep_case_lazy};
 
 use super::message;
 use required_columns::{RequiredColumns, RequiredColumnsByNode};
@@ -75,7 +76,7 @@ pub(super) fn apply(
 /// Rewrites a plan so that comparisons, arithmetic and subqueries follow standard SQL semantics. This may duplicate
 /// subqueries.
 pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
-    sheaf_sql_operators::python::check_single_samples(&plan).map_err(|e| to_job_error(&e, path))?;
+    check_single_samples(&plan, /* is_rewritten */ false).map_err(|e| to_job_error(&e, path))?;
     let plan = plan.transform_up_with_subqueries_dyn(window_arguments::rewrite).map_err(|e| to_job_error(&e, path))?.data;
     let plan = plan.transform_up_with_subqueries_dyn(float_keys::rewrite_keys).map_err(|e| to_job_error(&e, path))?.data;
     let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
@@ -87,7 +88,9 @@ pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<Log
             .transform_data(subqueries::rewrite)?
             .transform_data(crate::workarounds::domain_join::rewrite)
     });
-    rewritten.map(|plan| plan.data).map_err(|e| to_job_error(&e, path))
+    let plan = rewritten.map_err(|e| to_job_error(&e, path))?.data;
+    check_single_samples(&plan, /* is_rewritten */ true).map_err(|e| to_job_error(&e, path))?;
+    Ok(plan)
 }
 
 /// Rewrites the comparisons, casts, arithmetic and field accesses of an expression to follow standard SQL semantics.
@@ -104,7 +107,7 @@ fn rewrite_expr_semantics(expr: Expr, schema: &DFSchema) -> Result<Transformed<E
         .transform_data(|expr| float_keys::rewrite_operands(expr, schema))?
         .transform_data(crate::workarounds::null_struct_fields::guard_accesses)?
         .transform_data(rewrite_equals_any)?
-        .transform_data(sheaf_sql_operators::python::keep_case_lazy)
+        .transform_data(keep_case_lazy)
 }
 
 /// Turns `x = ANY ([…])` into IN, whose result is null if only a null could match.
