@@ -174,7 +174,7 @@ class Rows(ScriptCase):
         self.assertEqual(found["total"], [3, False])
         model = json.loads(self.sheaf("models show tuned@candidate -o json").stdout)
         self.assertEqual((model["version"], model["result"]["table_versions"]["lake"]["version"]), (1, 1))
-        self.assertEqual(sorted(model["files"]), ["batch", "held", "shapes"])
+        self.assertEqual(sorted(model["files"]), ["batch", "held", "shapes", "total"])
 
 
 class Registry(ScriptCase):
@@ -321,6 +321,15 @@ class Autoscaling(ScriptCase):
             cluster.finish(cluster.submit(self.write_job("save(str(RANK), WORLD)", {"publish": {}}, processes=2)))
             self.assertEqual(self.read_output("tuned", cluster), {"0": 2, "1": 2})
             cluster.wait_for_workers(0)
+
+    def test_a_larger_manual_worker_does_not_hide_that_a_gang_can_never_fit_in_full_tier(self):
+        workers = {"min": 1, "max": 1, "threads": 1, "python": {"interpreter": sys.executable}}
+        with ElasticCluster(self.directory, provider="local", workers=workers) as cluster:
+            manual = f"worker --join {cluster.addresses[0]} --threads 3 --allow-python --allow store"
+            cluster.workers.append(cluster.start(manual))
+            cluster.wait_until(lambda: len(cluster.ask("cluster status")["workers"]) == 2, "both workers")
+            failed = cluster.finish(cluster.submit(self.write_job("", processes=5)), "failed")
+            self.assertIn("room for 4 of the script's 5 processes", failed["error"])
 
     def test_a_gang_beyond_its_budget_fails_when_it_loses_a_worker_in_full_tier(self):
         workers = {"max": 2, "threads": 1, "price_per_hour": 3600, "python": {"interpreter": sys.executable}}

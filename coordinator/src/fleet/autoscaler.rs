@@ -228,17 +228,18 @@ impl FleetAutoscaler {
         let launched = self.list_machines();
         let in_pool = || workers.iter().filter(|worker| worker.pool == self.pool());
         let manual_count = in_pool().filter(|worker| !launched.contains_key(&worker.name)).count() as u32;
-        let max_workers = self.template.options.file.workers.max.saturating_add(manual_count);
+        let max_launched = self.template.options.file.workers.max;
         let is_current = |name: &String| launched.contains_key(name) && !self.state.is_outdated(name);
-        let knows_size = in_pool().any(|worker| is_current(&worker.name) && worker.state != "draining");
+        let joined_count = in_pool().filter(|worker| is_current(&worker.name) && worker.state != "draining").count() as u32;
         let running = workloads.iter().filter(|workload| workload.gang_slots.is_none());
         let mut used_workers: f64 = running.map(|workload| workload.demand.gang_workers).sum();
 
         workloads.sort_by_key(|workload| workload.gang_position);
         for workload in workloads {
             let (Some(job), Some(slots)) = (workload.job.clone(), workload.gang_slots) else { continue };
-            let room = max_workers.saturating_mul(slots.per_worker);
-            if knows_size && room < slots.needed {
+            // This is an upper bound, which becomes exact as the workers join.
+            let room = max_launched.saturating_sub(joined_count).saturating_mul(slots.per_worker).saturating_add(slots.total);
+            if joined_count > 0 && room < slots.needed {
                 let message = format!(
                     "its pool has room for {room} of the script's {} processes, even with its maximum number of workers; \
                      lower `script.processes` or `script.threads`, or use more or larger workers",
@@ -251,7 +252,7 @@ impl FleetAutoscaler {
             // Workers for a gang that cannot start before another one ends, or for those behind it, would stand idle.
             let is_first = used_workers == 0.0;
             used_workers += workload.demand.gang_workers;
-            if !is_first && used_workers > f64::from(max_workers) + 1e-6 {
+            if !is_first && used_workers > f64::from(max_launched) + f64::from(manual_count) + 1e-6 {
                 workload.demand.gang_workers = 0.0;
             }
             let may_grow = self.state.problem().is_none() && !workload.demand.is_over_budget;
