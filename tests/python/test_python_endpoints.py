@@ -105,6 +105,7 @@ class Samples(EndpointCase):
             "SELECT ask(prompt) FROM prompts WHERE length(ask(prompt)) > 4",
             "WITH z AS (SELECT prompt AS p FROM prompts WHERE length(ask(prompt)) > 4) SELECT ask(p) FROM z",
             "SELECT (SELECT count(*) FROM prompts WHERE length(prompt) < length(a.answer)) AS n FROM answers a",
+            "SELECT length(ask(prompt)) BETWEEN 3 AND 6 AS is_short FROM prompts",
             "SELECT prompt FROM prompts WHERE length(ask(prompt)) BETWEEN 3 AND 6",
             "SELECT * FROM answers WHERE length(prompt) = 2 UNION ALL SELECT * FROM answers",
         ]:

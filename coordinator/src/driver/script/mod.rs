@@ -140,7 +140,9 @@ async fn publish_folder(
         let flag = if driver.context.is_durable { " --remote" } else { "" };
         let outcome = match artifact.folder.0.is_empty() {
             true => "the job has no model".to_owned(),
-            false => format!("its last checkpoint is kept for `sheaf models export {} --format folder{flag}`", driver.job),
+            false => {
+                format!("its last checkpoint is kept for `sheaf models export {} --format folder --out DIR{flag}`", driver.job)
+            }
         };
         let message = format!(
             "the script has written no file to `{}`, so {outcome}; set `script.output` to the folder or file in which it \

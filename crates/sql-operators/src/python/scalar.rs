@@ -16,7 +16,7 @@ use datafusion::common::{Column, DataFusionError, Result, plan_err};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
 };
-use datafusion::physical_expr::expressions::CaseExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr};
 use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use serde::{Deserialize, Serialize};
@@ -183,18 +183,19 @@ fn trace_column(mut node: &LogicalPlan, mut column: Column) -> Expr {
     Expr::Column(column)
 }
 
-/// Rejects an operator in which a rewrite, such as that of BETWEEN, has copied a call of a sampling function into a CASE.
-/// The copy would get other batches, and so other answers.
+/// Rejects an operator in which a rewrite, such as that of BETWEEN, has copied a call of a sampling function into a CASE,
+/// an AND or an OR. These evaluate their later operands for only some rows, so the copy would get other answers.
 pub(crate) fn check_copied_samples(node: &Arc<dyn ExecutionPlan>) -> Result<()> {
-    fn collect(expression: &PhysicalExprRef, is_in_case: bool, calls: &mut Vec<(PhysicalExprRef, bool)>) -> Result<()> {
+    fn collect(expression: &PhysicalExprRef, is_guarded: bool, calls: &mut Vec<(PhysicalExprRef, bool)>) -> Result<()> {
         if let Some(call) = expression.downcast_ref::<ScalarFunctionExpr>().filter(|call| is_sampled(call.fun())) {
-            if calls.iter().any(|(other, was_in_case)| (is_in_case || *was_in_case) && other.as_ref() == expression.as_ref()) {
+            if calls.iter().any(|(other, was_guarded)| (is_guarded || *was_guarded) && other.as_ref() == expression.as_ref()) {
                 return reject_second_sample(call.name());
             }
-            calls.push((Arc::clone(expression), is_in_case));
+            calls.push((Arc::clone(expression), is_guarded));
         }
-        let is_in_case = is_in_case || expression.is::<CaseExpr>();
-        expression.children().into_iter().try_for_each(|child| collect(child, is_in_case, calls))
+        let is_connective = expression.downcast_ref::<BinaryExpr>().is_some_and(|binary| binary.op().is_logic_operator());
+        let is_guarded = is_guarded || is_connective || expression.is::<CaseExpr>();
+        expression.children().into_iter().try_for_each(|child| collect(child, is_guarded, calls))
     }
 
     let mut calls = Vec::new();
