@@ -448,6 +448,8 @@ impl TypeInference {
             return Some(format!("{prefix}: `{example}` may be a list; if it is a number, {remedy}"));
         }
         if self.dates.dmy && self.dates.mdy && self.dates.has_year_last {
+            // The column can also have ISO dates.
+            let example = self.ambiguous_date.as_deref().unwrap_or(example);
             let remedy = choose_remedy("set `csv: {dates: dmy}` or `csv: {dates: mdy}` for the table");
             return Some(format!("{prefix}: the date `{example}` could be day-first or month-first; {remedy}"));
         }
