@@ -1338,7 +1338,7 @@ evaluate:
   limits:
     validation.auc: {min: 0.5}
 >>>
-error: the threshold on `validation.auc` has no rows to evaluate: `split` assigns no rows to validation
+error: the limit on `validation.auc` has no rows to evaluate: `split` assigns no rows to validation
  --> job.yaml:8:21
   |
 8 |     validation.auc: {min: 0.5}
@@ -1361,7 +1361,7 @@ error: `tset` is not a data split
   |              ^^^^
   = help: did you mean `test`?
 
-error: the threshold on `test.auc` cannot be checked, because `segments` excludes `test`
+error: the limit on `test.auc` cannot be checked, because `segments` excludes `test`
  --> job.yaml:9:15
   |
 9 |     test.auc: {min: 0.5}
@@ -1819,7 +1819,7 @@ error: `train` cannot be used with `model`: an existing model is not changed, an
   | ^^^^^
   = help: remove `train`, or remove `model`
 
-error: the threshold on `validation.auc` has no rows to evaluate: with `model`, all rows are `test` rows
+error: the limit on `validation.auc` has no rows to evaluate: with `model`, all rows are `test` rows
  --> job.yaml:7:37
   |
 7 | evaluate: {limits: {validation.auc: {min: 0.5}, test.auc: {min: 0.5}}}

@@ -84,8 +84,7 @@ fn trend_chart(history: &[MonitoringObservation], subject: &str, name: &str) -> 
         points: points(&|observation| observation.figures.get(subject)?.get(name).copied()),
         faint: false,
     };
-    let limit =
-        Some(ChartSeries { name: "threshold", points: points(&limit), faint: false }).filter(|line| !line.points.is_empty());
+    let limit = Some(ChartSeries { name: "limit", points: points(&limit), faint: false }).filter(|line| !line.points.is_empty());
     line_chart(
         &ChartAxes { x: "observation", y: "", unit_square: false },
         &[metric_series].into_iter().chain(limit).collect::<Vec<_>>(),

@@ -77,8 +77,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> EvaluateSpec {
         let key_path = format!("evaluate.limits[{i}]");
         let span = reader.spans.get(&key_path).unwrap_or_default();
         let (data_split, metric, key) = (&threshold.split, &threshold.metric, fields.written_name("splits"));
-        let message =
-            format!("the threshold on `{data_split}.{metric}` cannot be checked, because `{key}` excludes `{data_split}`");
+        let message = format!("the limit on `{data_split}.{metric}` cannot be checked, because `{key}` excludes `{data_split}`");
         reader.error(span, &key_path, message).set_hint(format!("add `{data_split}` to `evaluate.{key}`"));
     }
     evaluate

@@ -14,7 +14,7 @@ use crate::{BaselineModel, EvaluateSpec, FOLDS, Job, MetricThreshold};
 const THRESHOLD_SPLITS: &[&str] = &["train", "validation", "test", FOLDS];
 
 const METRIC_THRESHOLD: MapGrammar = MapGrammar {
-    description: "a metric threshold",
+    description: "a limit on a metric",
     keys: &["min", "max", "not_below", "not_above", "min_rows"],
     hidden: &[],
     reserved: &[],
@@ -154,7 +154,7 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, job: &Job) {
                 "`{name}`: slices and baseline models are evaluated only with the final model, which is trained on \
                      these rows"
             );
-            reader.error_at(&key_path, message).set_hint("set the threshold on `test`");
+            reader.error_at(&key_path, message).set_hint("set the limit on `test`");
         } else if threshold.min_rows.is_some() && threshold.slice.is_empty() {
             reader
                 .error_at(&key_path, format!("`min_rows` applies only to slices, and `{name}` has none"))

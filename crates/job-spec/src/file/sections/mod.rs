@@ -212,11 +212,7 @@ fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Jo
                 false => format!("assign rows to the split, as in `split: {{by: random, {data_split}: 0.2}}`"),
             };
             reader
-                .error(
-                    span,
-                    &path,
-                    format!("the threshold on `{data_split}.{}` has no rows to evaluate: {reason}", threshold.metric),
-                )
+                .error(span, &path, format!("the limit on `{data_split}.{}` has no rows to evaluate: {reason}", threshold.metric))
                 .set_hint(hint);
         }
     }

@@ -31,7 +31,7 @@ const MONITOR: MapGrammar = MapGrammar {
 };
 /// The keys of a `drift` or `prediction` threshold.
 const COLUMN_THRESHOLD: MapGrammar = MapGrammar {
-    description: "a `monitor` threshold",
+    description: "a `monitor` limit",
     keys: &["metric", "min", "max", "columns", "except"],
     migration_hints: &[("method", "write `metric`"), ("threshold", "write `max`")],
     ..MONITOR

@@ -318,7 +318,7 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job:
             let path = format!("evaluate.limits[{i}]");
             let span = reader.spans.get(&path).unwrap_or_default();
             let message = format!(
-                "the threshold on `{}.{}` has no rows to evaluate: with `model`, all rows are `test` rows",
+                "the limit on `{}.{}` has no rows to evaluate: with `model`, all rows are `test` rows",
                 threshold.split, threshold.metric
             );
             reader.error(span, &path, message).set_hint(format!("write `test.{}`", threshold.metric));
