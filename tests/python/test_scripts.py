@@ -206,6 +206,7 @@ class Registry(ScriptCase):
 
         self.assertIn("not empty", self.sheaf("models export tuned --format folder --out copy", code=1).stderr)
         self.assertIn("--format folder", self.sheaf("models export tuned --out tuned.onnx", code=2).stderr)
+        self.assertIn("--format folder", self.sheaf("predict tuned --table rows=copy --to out", code=2).stderr)
 
     def test_a_checkpoint_keeps_its_times_and_is_not_lost_without_an_output(self):
         source = """

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use sheaf_cluster_requests::job_request::prepare_only;
 use sheaf_data_features::plan::forecast_calendar::read_survey;
 use sheaf_data_features::plan::local_prepare::prepare_locally;
+use sheaf_data_features::script::folder::FolderArtifact;
 use sheaf_data_shards::Dataset;
 use sheaf_data_shards::plan::DatasetPlan;
 use sheaf_data_storage::stores::is_remote;
@@ -55,6 +56,9 @@ impl ScoringDataFlags<'_> {
     /// Returns the model's job with its tables replaced and without checks, splits or training, and the locations that
     /// it may read.
     pub fn scoring_job(&self, record: &ModelRecord) -> Result<(Job, Vec<PathBuf>), CommandError> {
+        if record.job.script.is_some() {
+            return Err(FolderArtifact::scoring_error().into());
+        }
         let mut job = prepare_only(&record.job_with_inferred_tables());
         // `$now` is the time of scoring, not the time of training.
         job.params.remove("now");

@@ -151,11 +151,7 @@ impl ModelArtifact {
             let json: serde_json::Value = serde_json::from_slice(bytes).map_err(parse_error)?;
             legacy_hash = Some(canonical_json::hash(&json).map_err(parse_error)?);
         } else if format_version == FolderArtifact::FORMAT_VERSION {
-            return Err(ExecutionError::new(
-                sheaf_errors::ExecutionErrorKind::Job,
-                "the model is the output of a script, which only its own framework can load; write its files with `sheaf models \
-                 export MODEL --format folder --out DIR`, and name that folder as `pretrained` of a Python table",
-            ));
+            return Err(FolderArtifact::scoring_error());
         } else if format_version != FORMAT_VERSION {
             return Err(ExecutionError::internal(format!(
                 "the model has format version {format_version}, but this release supports only versions up to \

@@ -112,6 +112,15 @@ impl FolderArtifact {
     /// The value of `format_version`.
     pub const FORMAT_VERSION: u32 = 3;
 
+    /// Returns the error for an attempt to score rows with such a model.
+    pub fn scoring_error() -> ExecutionError {
+        ExecutionError::new(
+            ExecutionErrorKind::Job,
+            "the model is the output of a script, which only its own framework can load; write its files with `sheaf models \
+             export MODEL --format folder --out DIR`, and name that folder as `pretrained` of a Python table",
+        )
+    }
+
     /// Returns the model hash, which covers only the names and the contents of the files.
     pub fn sha256(&self) -> Result<String, ExecutionError> {
         canonical_json::hash(&self.folder).map_err(|error| ExecutionError::internal(format!("failed to hash the model: {error}")))
