@@ -20,7 +20,11 @@ impl LossLineParser {
     /// Returns the progress that a line reports, if it is a loss line.
     pub(super) fn parse(&mut self, line: &str) -> Option<v1::TrainingProgress> {
         let text = line.strip_prefix(FIRST_RANK_PREFIX)?;
-        self.bar = parse_bar(text).or(self.bar);
+        if let Some((count, total)) = parse_bar(text) {
+            // A bar such as `Loading weights: 100%` has ended before the step, and counts something else.
+            let is_other_work = text.contains(": 100%|") && self.last.total_steps != Some(total);
+            self.bar = (!is_other_work).then_some((count, total));
+        }
         let (_, entries) = text.strip_suffix('}')?.split_once('{')?;
         let loss = find_number(entries, "loss")?;
 
@@ -73,6 +77,20 @@ mod tests {
             "{'train_runtime': '4.2', 'train_loss': '0.3', 'epoch': '1'}",
         ];
         assert_eq!(parse(&lines), [(5, Some(20), 0.75), (10, Some(20), 5e-5)]);
+    }
+
+    #[test]
+    fn a_finished_bar_of_other_work_gives_no_step() {
+        let lines = [
+            "Loading weights:  50%|█████     | 50/100 [00:05<00:05, 10.0it/s]",
+            "Loading weights: 100%|██████████| 100/100 [00:10<00:00, 10.0it/s]",
+            "{'loss': 3}",
+            "Training:  50%|█████     | 10/20 [00:02<00:02,  4.71it/s]",
+            "{'loss': 2}",
+            "Training: 100%|██████████| 20/20 [00:04<00:00,  4.71it/s]",
+            "{'loss': 1}",
+        ];
+        assert_eq!(parse(&lines), [(1, None, 3.0), (10, Some(20), 2.0), (20, Some(20), 1.0)]);
     }
 
     #[test]
