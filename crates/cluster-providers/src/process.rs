@@ -88,9 +88,12 @@ fn read_from_start(mut file: File) -> std::io::Result<String> {
 }
 
 /// Creates a command for [`ProcessTable::start`]. The child writes its own ID, because the parent could be killed first.
+///
+/// It closes the descriptors that a shell can name. Otherwise `flock FILE sheaf cluster up` would keep its lock for as long
+/// as the cluster runs.
 pub(crate) fn background_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = isolated_command("/bin/sh");
-    command.args(["-c", "echo $$ >&0 && exec \"$@\"", "sh"]).arg(program);
+    command.args(["-c", "echo $$ >&0 && exec \"$@\" 3>&- 4>&- 5>&- 6>&- 7>&- 8>&- 9>&-", "sh"]).arg(program);
     command
 }
 
@@ -205,4 +208,21 @@ fn read_pid(path: &Path) -> Option<Pid> {
     let id: i32 = std::fs::read_to_string(path).ok()?.strip_suffix('\n')?.parse().ok()?;
     // A signal to the group 1 would reach every process.
     if id > 1 { Pid::from_raw(id) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_background_process_does_not_inherit_a_descriptor_of_the_shell() {
+        let mut background = background_command("/bin/sh");
+        background.args(["-c", "if (true >&3); then echo open; else echo closed; fi"]);
+
+        let mut shell = std::process::Command::new("/bin/sh");
+        shell.args(["-c", "exec \"$@\" 3>/dev/null", "sh"]);
+        shell.arg(background.as_std().get_program()).args(background.as_std().get_args());
+        let output = shell.stdin(tempfile::tempfile().unwrap()).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "closed\n");
+    }
 }
