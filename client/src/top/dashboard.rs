@@ -12,6 +12,7 @@ use super::snapshot::ClusterSnapshot;
 use super::tables::{
     LEGEND, compact_bytes, job_heading, job_line, log_line, pad_or_truncate, stage_heading, worker_heading, worker_line,
 };
+use crate::render::progress::pluralize;
 
 /// Minimum terminal height for full borders. In a shorter terminal, tables have only a top border.
 const MIN_HEIGHT_FOR_BORDERS: u16 = 20;
@@ -76,13 +77,13 @@ fn pane_heights(height: u16, snapshot: &ClusterSnapshot) -> (u16, u16, u16) {
 fn draw_header(frame: &mut Frame, area: Rect, snapshot: &ClusterSnapshot, screen: &ScreenState) {
     let width = area.width as usize;
     let workers = &snapshot.workers;
-    let threads: u32 = workers.iter().map(|w| w.threads).sum();
+    let threads: u64 = workers.iter().map(|w| u64::from(w.threads)).sum();
     let sum = |field: fn(&super::WorkerRow) -> u64| workers.iter().map(field).sum::<u64>();
     let (cache, memory, spilled) = (sum(|w| w.cache_bytes), sum(|w| w.memory_bytes), sum(|w| w.spilled_bytes));
     let connection_state = if screen.disconnected { "reconnecting" } else { "" };
     let fields = [
         snapshot.address.clone(),
-        format!("{} workers, {threads} threads", workers.len()),
+        format!("{}, {}", pluralize(workers.len() as u64, "workers"), pluralize(threads, "threads")),
         format!("alloc {} of {}", compact_bytes(cache), compact_bytes(memory)),
         format!("spilled {}", compact_bytes(spilled)),
         format!("term {}", snapshot.term),

@@ -108,7 +108,8 @@ impl JobRequest {
             None if job.train.is_some() || job.script.is_some() => "training",
             Some(_) if job.predict.is_some() => "prediction",
             Some(_) if job.monitor.is_some() => "monitoring",
-            Some(_) if !job.refresh && job.write == WriteSpec::default() => "evaluation",
+            Some(_) if job.refresh => "data",
+            Some(_) if job.evaluate != EvaluateSpec::default() || job.write == WriteSpec::default() => "evaluation",
             _ => "data",
         }
     }

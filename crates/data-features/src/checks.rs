@@ -313,13 +313,19 @@ impl<'a> PlannedChecks<'a> {
             };
             let verdict = plan.evaluate(&violation_counts);
             let passed = verdict.violations == 0;
+            let message = match violation_counts.rows {
+                _ if !passed => verdict.message,
+                // A query passes by returning no rows.
+                0 => "passed".to_owned(),
+                rows => format!("passed on {rows} rows"),
+            };
             let outcome = CheckOutcome {
                 name: check.name.clone(),
                 severity: check.severity,
                 passed,
                 violations: verdict.violations,
                 rows: violation_counts.rows,
-                message: if passed { format!("passed on {} rows", violation_counts.rows) } else { verdict.message },
+                message,
                 examples: None,
             };
             evaluated_checks.push(EvaluatedCheck {
