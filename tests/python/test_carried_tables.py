@@ -114,7 +114,7 @@ class Payments(Carrying):
     def test_a_refresh_reports_its_rows_and_keeps_the_types_of_training(self):
         refunds = pd.read_parquet(self.folder / "refunds.parquet")
         as_text = refunds.assign(on=refunds["on"].astype(str))
-        as_text[:10].to_parquet(self.folder / "few.parquet", index=False)
+        as_text[:149].to_parquet(self.folder / "few.parquet", index=False)
         as_text.assign(on=as_text["on"].mask(as_text.index == 7, "10/01/2027")).to_csv(self.folder / "bad.csv")
         self.write("few", model="m@latest", refresh=True, tables={"refunds": "few.parquet", "shop": "shops.parquet"})
         self.write("bad", model="m@latest", refresh=True, tables={"refunds": "bad.csv"})
@@ -124,12 +124,16 @@ class Payments(Carrying):
         shown = " ".join(self.sheaf("models show m@latest").stdout.decode().split())
 
         self.assertEqual(result["model"]["version"], self.ask("models show m@latest")["version"])
-        self.assertEqual(result["refreshed"]["refunds"], {"rows_before": 300, "rows_after": 10})
+        self.assertEqual(result["refreshed"]["refunds"], {"rows_before": 300, "rows_after": 149})
         warnings = "\n".join(result["warnings"])
         self.assertIn("did you mean `shops`", warnings)
-        self.assertEqual(re.findall(r"`(\w+)` has shrunk from (\d+) to (\d+)", warnings), [("refunds", "300", "10")])
+        self.assertEqual(re.findall(r"`(\w+)` has shrunk from (\d+) to (\d+)", warnings), [("refunds", "300", "149")])
         self.assertIn('`refunds`: column `on` contains "10/01/2027"', " ".join(refused.stderr.decode().split()))
-        self.assertRegex(shown, r"request table payments last read \d{4}-.* refunds \(10 rows\)")
+        self.assertRegex(shown, r"request table payments last read \d{4}-.* refunds \(149 rows\)")
+
+        # Half of the rows, rounded up, are enough.
+        as_text[:75].to_parquet(self.folder / "few.parquet", index=False)
+        self.assertNotIn("has shrunk", "\n".join(self.ask("run few.yaml")["warnings"]))
 
     def test_monitoring_and_comparison_use_the_carried_events_and_an_import_has_none_in_full_tier(self):
         later = self.payments[-200:]
