@@ -1,5 +1,5 @@
-//! Reduction tree consistency. The crates `numeric` and `cluster` do not depend on each other, so each defines its own
-//! type for a block. The two must agree.
+//! Reduction tree consistency. The crates `numeric` and `cluster-scheduler` do not depend on each other, so each defines
+//! its own type for a block. The two must agree.
 
 use sheaf_cluster_scheduler::coverage;
 use sheaf_numeric::reduction_tree;
