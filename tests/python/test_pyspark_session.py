@@ -136,7 +136,9 @@ class Settings(SessionCase):
         fitted = Pipeline(stages=stages).fit(rows)
         self.assertEqual(fitted.stages[-1].summary.numInstances, 8)
         name = publish(fitted, "hours", rows)
-        [found] = sheaf.model(name).predict(pa.table({"s": ["?"], "at": [INSTANT]}))["prediction"].to_pylist()
+        # PySpark 4.0's test helpers set PYARROW_IGNORE_TIMEZONE, with which Arrow takes a local time for UTC.
+        request = pa.table({"s": ["?"], "at": [INSTANT.astimezone(datetime.UTC)]})
+        [found] = sheaf.model(name).predict(request)["prediction"].to_pylist()
         self.assertAlmostEqual(found, INSTANT.hour, places=3)
 
     def test_partitions_are_pruned_with_the_settings(self):

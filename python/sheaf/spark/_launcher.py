@@ -71,8 +71,8 @@ def _apply_options(apply: Callable[..., None], builder: Any, session: Any) -> No
 def _create_sibling(create: Callable[..., Any], session: Any) -> Any:
     """Gives `newSession()` the settings of the builder, as in classic Spark."""
     sibling = create(session)
-    # The client bypasses the constructor, which gives a session the type of classic Spark.
-    sibling.__class__ = type(session)
+    if type(sibling) is ConnectSession:  # PySpark 4.3 bypasses the constructor, which adds the classic type.
+        sibling.__class__ = type(session)
     sibling._startup_settings = dict(vars(session).get("_startup_settings", {}))
     sibling.conf._set_all(sibling._startup_settings, silent=False)
     return sibling
