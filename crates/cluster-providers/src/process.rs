@@ -211,6 +211,7 @@ fn read_pid(path: &Path) -> Option<Pid> {
 }
 
 #[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
 
