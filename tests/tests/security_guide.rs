@@ -53,7 +53,9 @@ fn documented_setup_gives_a_cluster_that_runs_jobs() {
     doc_commands::install_binary(crate::program(), folder);
     write_parts(&folder.join("data"), 5, 2000);
     std::fs::write(folder.join("job.yaml"), JOB).unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    // The port stays free until the coordinator starts, because no other test gets one below the ephemeral range.
+    let first_port = 20_000 + (std::process::id() % 10_000) as u16;
+    let port = (first_port..32_768).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap();
     let mut running = ChildProcesses(Vec::new());
     let lines = commands(port);
     assert!(lines.len() > 6 && lines.last().unwrap().starts_with("sheaf submit"), "{lines:#?}");
