@@ -26,7 +26,7 @@ from ._rows import offset, order_by, where
 from ._steps import Step, new_id, new_name
 from ._syntax import Node, observes_order, parse
 from ._text import quote
-from ._text_expressions import bind_calls, has_call, restore_udf_names
+from ._text_expressions import bind_calls, has_call, restore_call_names
 from ._types import from_arrow_type
 from ._views import FILE_FORMATS
 
@@ -234,7 +234,7 @@ def _scan_query(context: Context, query: Node, tables: Mapping[str, Frame]) -> F
             sort.append(SortKey(id_, label["order"]))
             labels[field.name] = "(order)"
         else:
-            name = labels[field.name] = restore_udf_names(context, label["name"])
+            name = labels[field.name] = restore_call_names(context, label["name"])
             # Arrow does not tell the units of an interval.
             kind = None if pa.types.is_duration(field.type) else from_arrow_type(field.type)
             source = sources.get(label["origin"]) or Column(name, id_)

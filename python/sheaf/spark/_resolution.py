@@ -21,7 +21,7 @@ from ._listing import list_file_metadata
 from ._settings import get_settings
 from ._steps import IDS, Step, find_ids
 from ._syntax import analyze
-from ._text_expressions import restore_udf_names
+from ._text_expressions import restore_call_names
 
 _ROW_OPERATORS = ("filter", "sort")
 """The operators that can name dropped columns, and add aggregates to an aggregation below them."""
@@ -127,7 +127,7 @@ class Resolver(Encoder):
         return replace(frame, step=step, grouping=grouping)
 
     def _decode(self, found: dict[str, Any], sources: Sequence[Column]) -> Column:
-        name = restore_udf_names(self.context, found["name"]) if "udf_" in found["name"] else found["name"]
+        name = restore_call_names(self.context, found["name"])
         if found["source"] is None:
             column = Column(name, found["sql"], found["type"] and t._parse_datatype_json_value(found["type"]))
         else:

@@ -33,11 +33,11 @@ def bind_calls(context: Context, tree: Node) -> None:
         call.parts = [call.names[0], Node("arguments", [], ["(0", *values, ")"]), *clauses]
 
 
-def restore_udf_names(context: Context, name: str) -> str:
-    """Reverses `bind_calls` in a generated column name."""
-    for udf in context.udfs.values():
+def restore_call_names(context: Context, name: str) -> str:
+    """Reverses `bind_calls` in a generated column name. The seeds of `choose_seed` count up from 2**40."""
+    for udf in context.udfs.values() if "udf_" in name else ():
         name = re.sub(rf"{udf.declare()}\(0(, )?", "\0", name).replace("\0", f"{udf.name}(")
-    return name
+    return re.sub(r"\b(randn?)\(109951\d{7}\)", r"\1()", name)
 
 
 def has_call(tree: Node, kind: str) -> bool:
