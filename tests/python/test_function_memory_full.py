@@ -158,7 +158,10 @@ class FunctionMemory(Case):
         self.assertEqual({get_name(call) for family in families for call in family}, list_functions())
 
     def test_grouped_aggregates(self):
-        self.check_all([*AGGREGATES, ONLY_GROUPED, *([call] for call in COLLECTORS)])
+        self.check_all([*INCREMENTAL, ONLY_GROUPED, *([call] for call in COLLECTORS)])
+
+    def test_grouped_hypothesis_tests(self):
+        self.check_all(HYPOTHESIS_TESTS)
 
     def test_whole_partitions(self):
         self.check_all(AGGREGATES, "PARTITION BY k")
