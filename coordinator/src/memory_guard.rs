@@ -15,7 +15,8 @@ use sheaf_numeric::number_format;
 use tokio::sync::watch;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// The time for which an evicted account may keep its memory before the next one is evicted.
+/// The time for which evicted work may keep the process above its limit before the next account is evicted. The query
+/// scheduler goes on copying a plan after its account is closed, and those copies are charged to other accounts.
 const RELEASE_TIME: Duration = Duration::from_secs(5);
 /// An account below the limit divided by this number is never evicted, because that would not help.
 const MIN_EVICTED_DIVISOR: u64 = 16;
@@ -94,7 +95,7 @@ impl MemoryGuard {
         let guard = Self::default();
         let Some((limit, resident)) = limit.zip(current_resident_bytes()) else { return Ok(guard) };
         let accounts = Arc::downgrade(&guard.0);
-        let mut sampler = MemorySampler { limit, resident, evicted: None };
+        let mut sampler = MemorySampler { limit, resident, evicted_at: None };
         std::thread::Builder::new().name("memory".to_owned()).spawn(move || {
             while let Some(guard) = accounts.upgrade().map(Self) {
                 let open = guard.list_accounts();
@@ -122,8 +123,8 @@ impl MemoryGuard {
 struct MemorySampler {
     limit: u64,
     resident: u64,
-    /// The account that was last evicted, with the time.
-    evicted: Option<(Weak<AccountState>, Instant)>,
+    /// The time of the last eviction, unless the memory has since been within the limit.
+    evicted_at: Option<Instant>,
 }
 
 impl MemorySampler {
@@ -142,9 +143,8 @@ impl MemorySampler {
             account.bytes.store(bytes.max(0.0) as u64, Ordering::Relaxed);
         }
 
-        let is_releasing =
-            self.evicted.as_ref().is_some_and(|(account, at)| account.strong_count() > 0 && at.elapsed() < RELEASE_TIME);
-        if resident <= self.limit || is_releasing {
+        self.evicted_at = self.evicted_at.filter(|at| resident > self.limit && at.elapsed() < RELEASE_TIME);
+        if resident <= self.limit || self.evicted_at.is_some() {
             return;
         }
         let candidates = accounts.iter().filter(|account| account.eviction.borrow().is_none());
@@ -157,7 +157,7 @@ impl MemorySampler {
             number_format::bytes(self.limit),
             number_format::bytes(bytes)
         )));
-        self.evicted = Some((Arc::downgrade(largest), Instant::now()));
+        self.evicted_at = Some(Instant::now());
     }
 }
 
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn only_the_largest_account_is_evicted_and_only_above_the_limit() {
         let guard = MemoryGuard::default();
-        let mut sampler = MemorySampler { limit: 1600, resident: 100, evicted: None };
+        let mut sampler = MemorySampler { limit: 1600, resident: 100, evicted_at: None };
         let [large, small] = [(); 2].map(|()| guard.open_account());
         grow(&mut sampler, &guard, &large, 1300);
         grow(&mut sampler, &guard, &small, 1600);
@@ -190,16 +190,33 @@ mod tests {
         grow(&mut sampler, &guard, &small, 1601);
         assert!(is_evicted(&large) && !is_evicted(&small));
 
-        // If that did not help, the next one follows.
+        // The evicted work may still allocate after its account is closed.
         drop(large);
-        sampler.sample(1601, &guard.list_accounts());
+        grow(&mut sampler, &guard, &small, 3000);
+        assert!(!is_evicted(&small));
+
+        // If the eviction did not help, the next one follows.
+        sampler.evicted_at = Instant::now().checked_sub(RELEASE_TIME);
+        sampler.sample(3000, &guard.list_accounts());
         assert!(is_evicted(&small));
+    }
+
+    #[test]
+    fn the_next_eviction_does_not_wait_if_the_last_one_has_helped() {
+        let guard = MemoryGuard::default();
+        let mut sampler = MemorySampler { limit: 1600, resident: 100, evicted_at: None };
+        for _ in 0..2 {
+            let account = guard.open_account();
+            grow(&mut sampler, &guard, &account, 1601);
+            assert!(is_evicted(&account));
+            grow(&mut sampler, &guard, &account, 100);
+        }
     }
 
     #[test]
     fn an_account_that_took_little_is_never_evicted() {
         let guard = MemoryGuard::default();
-        let mut sampler = MemorySampler { limit: 1600, resident: 2000, evicted: None };
+        let mut sampler = MemorySampler { limit: 1600, resident: 2000, evicted_at: None };
         let account = guard.open_account();
         grow(&mut sampler, &guard, &account, 2099);
         assert!(!is_evicted(&account));
