@@ -658,7 +658,12 @@ impl DecodeJob {
                     *column = filter.filter(column.as_ref()).map_err(|e| DataError::internal("deleted rows", e))?;
                 }
             }
-            let batch = self.query.evaluate_batch(columns, live_rows, &self.origin, self.first_row)?;
+            // Arrow panics if it cannot allocate a buffer, which is not the fault of the file.
+            let evaluate = || self.query.evaluate_batch(columns, live_rows, &self.origin, self.first_row);
+            let batch = catch_unwind(AssertUnwindSafe(evaluate)).map_err(|_| {
+                let message = "the query panicked, perhaps for lack of memory; the worker's log has the cause";
+                DataError::internal(&self.origin.location, message)
+            })??;
             self.first_row += rows as u64;
             let skipped = self.skip.min(batch.rows() as u64);
             let available = batch.rows() as u64 - skipped;

@@ -60,7 +60,7 @@ pub fn spill_disk_full(config: &ScenarioConfig) -> ScenarioMeasurements {
     ]
 }
 
-/// The size of the poisoned row's string. It is just below the limit of `repeat`, which would return an error instead.
+/// The size of the poisoned row's string. It is just below the limit of `lpad` and `repeat`, which would return an error instead.
 const POISON_STRING_BYTES: i32 = 1023 << 20;
 
 /// The number of rows in each file of the poison job.
@@ -87,6 +87,13 @@ pub fn poison_shard(config: &ScenarioConfig) -> ScenarioMeasurements {
     }
     workload.write(cluster.folder());
     let file = write_poison(&cluster.folder().join("more"));
+
+    // If `repeat` cannot allocate the string, it panics instead of aborting. That must not be blamed on the file.
+    cluster.write("panic.yaml", &POISON_JOB.replace("lpad('x', letters, 'x')", "repeat('x', letters)"));
+    let panicking = cluster.submit("panic.yaml", &["--namespace", "bad"]);
+    let status = cluster.wait_end(&panicking);
+    assert!(status["error"].as_str().is_some_and(|error| error.contains("lack of memory")), "{status:#}");
+
     cluster.write("poison.yaml", POISON_JOB);
     let poisoned = cluster.submit("poison.yaml", &["--namespace", "bad"]);
     let healthy = cluster.submit("job.yaml", &["--namespace", "good"]);
@@ -115,7 +122,7 @@ const POISON_JOB: &str = "version: 1
 name: poison
 shard_rows: 8192
 tables: {rows: more/}
-prepare: SELECT id, amount, length(repeat('x', letters)) AS letters, label FROM rows
+prepare: SELECT id, amount, length(lpad('x', letters, 'x')) AS letters, label FROM rows
 columns: {target: label, key: id}
 split: {by: random, test: 0.2}
 train: {algorithm: logistic_regression, solver: lbfgs, l2: 0.01}
