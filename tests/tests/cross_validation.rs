@@ -136,7 +136,8 @@ fn folds_resume_after_worker_and_coordinator_crashes() {
         "folds",
         "{folds: 4, test: 0.2}",
         "",
-        "algorithm: logistic_regression, solver: lbfgs, l2: 1e-7, max_iterations: 150, tolerance: 0",
+        // In an optimized build, fewer iterations can end before the folds have written twelve checkpoints.
+        "algorithm: logistic_regression, solver: lbfgs, l2: 1e-7, max_iterations: 600, tolerance: 0",
     );
     cluster.write("job.yaml", &text);
     let job = cluster.submit("job.yaml", &[]);
