@@ -344,6 +344,9 @@ impl QueryScheduler {
             StaticExecutionGraph::new(scheduler, &id, name, &session, plan, /* queued_at */ 0, config, planner, None)
                 .map_err(convert_planning_error)
         })?;
+        // Planning may not have awaited anything. A query that was stopped meanwhile, perhaps for its memory, ends here,
+        // because the submission copies its plan for each task and cannot be interrupted.
+        tokio::task::yield_now().await;
         let (sender, statuses) = mpsc::channel(16);
         let (scheduler, tracker) = (self.clone(), tracker.clone());
         // The submission is a task of its own, so that a canceled caller cannot leave a query without a handle.
