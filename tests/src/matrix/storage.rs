@@ -87,13 +87,6 @@ pub fn poison_shard(config: &ScenarioConfig) -> ScenarioMeasurements {
     }
     workload.write(cluster.folder());
     let file = write_poison(&cluster.folder().join("more"));
-
-    // If `repeat` cannot allocate the string, it panics instead of aborting. That must not be blamed on the file.
-    cluster.write("panic.yaml", &POISON_JOB.replace("lpad('x', letters, 'x')", "repeat('x', letters)"));
-    let panicking = cluster.submit("panic.yaml", &["--namespace", "bad"]);
-    let status = cluster.wait_end(&panicking);
-    assert!(status["error"].as_str().is_some_and(|error| error.contains("lack of memory")), "{status:#}");
-
     cluster.write("poison.yaml", POISON_JOB);
     let poisoned = cluster.submit("poison.yaml", &["--namespace", "bad"]);
     let healthy = cluster.submit("job.yaml", &["--namespace", "good"]);
@@ -110,10 +103,25 @@ pub fn poison_shard(config: &ScenarioConfig) -> ScenarioMeasurements {
     let status = cluster.wait_end(&healthy);
     assert_matches_baseline(&cluster, &status, &baseline);
     cluster.finish();
+    check_panicking_query(config);
     vec![
         format!("{aborted} workers aborted on the allocation; the job failed: {error}"),
         "the other job's model matches the baseline".into(),
     ]
+}
+
+/// If `repeat` cannot allocate its string, it panics instead of aborting. That must not be blamed on the file.
+fn check_panicking_query(config: &ScenarioConfig) {
+    let mut cluster = TestCluster::start(&config.program, ClusterOptions::workers(0));
+    cluster.start_worker_with(1, WorkerLaunchOptions { address_space: Some(ADDRESS_SPACE), ..WorkerLaunchOptions::default() });
+    cluster.wait_joined(1);
+    write_poison(&cluster.folder().join("more"));
+    cluster.write("panic.yaml", &POISON_JOB.replace("lpad('x', letters, 'x')", "repeat('x', letters)"));
+    let job = cluster.submit("panic.yaml", &[]);
+    let status = cluster.wait_end(&job);
+    assert!(status["error"].as_str().is_some_and(|error| error.contains("lack of memory")), "{status:#}");
+    // `finish` would reject the panic in the log.
+    assert!(cluster.worker(1).read_log().contains("failed to allocate memory"));
 }
 
 /// The job that reads the poison shard. Each shard is one file with one row group. The query builds a string of
