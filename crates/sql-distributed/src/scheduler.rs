@@ -345,7 +345,7 @@ impl QueryScheduler {
                 .map_err(convert_planning_error)
         })?;
         // Planning may not have awaited anything. A query that was stopped meanwhile, perhaps for its memory, ends here,
-        // because the submission copies its plan for each task and cannot be interrupted.
+        // because the scheduler copies a submitted plan many times.
         tokio::task::yield_now().await;
         let (sender, statuses) = mpsc::channel(16);
         let (scheduler, tracker) = (self.clone(), tracker.clone());
